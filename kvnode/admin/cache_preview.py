@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -21,6 +21,9 @@ from kvnode.config.cache_settings import NO_EVICTION_YET
 from kvnode.config.parsing import clean
 from kvnode.config.settings import SETTINGS
 from kvnode.node.cache.rules import CacheRules
+
+PART_TIMEOUT_S = 30.0
+"""A busy node with ten million keys needs seconds for each part."""
 
 
 @dataclass(slots=True)
@@ -55,10 +58,10 @@ def may_widen(changes: Mapping[str, str]) -> bool:
     )
 
 
-def coverage_of(cluster: LiveCluster, changes: Mapping[str, str]) -> Coverage:
+def coverage_of(cluster: LiveCluster, changes: Mapping[str, str], show: Callable[[str], None]) -> Coverage:
     """Raises Refusal if a value is invalid, and Failure if the cluster is not available."""
     words = [os.fsencode(word) for pair in changes.items() for word in pair]
-    found = cluster.retrier.repeat(lambda: _count(cluster, words), PATIENCE_S)
+    found = cluster.retrier.repeat(lambda: _count(cluster, words, show), PATIENCE_S)
     leader = cluster.state().leader.node
     old = CacheRules(
         {name: each[leader].value for name, each in read(cluster).settings.items() if leader in each}
@@ -71,7 +74,7 @@ def coverage_of(cluster: LiveCluster, changes: Mapping[str, str]) -> Coverage:
     return found
 
 
-def _count(cluster: LiveCluster, words: list[bytes]) -> Coverage:
+def _count(cluster: LiveCluster, words: list[bytes], show: Callable[[str], None]) -> Coverage:
     """A cursor is valid only at its node, so each attempt holds one connection and starts over."""
     state = cluster.state()
     if state.view.cluster_version < versions.EVICTION:
@@ -80,7 +83,7 @@ def _count(cluster: LiveCluster, words: list[bytes]) -> Coverage:
     found = Coverage(has_limit=state.leader.maxmemory_bytes > 0)
     try:
         with closing(_connect(cluster, state)) as connection:
-            _add_parts(found, connection, words)
+            _add_parts(found, connection, words, show)
     except PermissionDenied as error:
         raise Refusal(f"{error.text}; pass another --user, or change this one's rules") from None
     except KVError as error:
@@ -105,16 +108,17 @@ def _connect(cluster: LiveCluster, state: LeaderState) -> Connection:
     return cluster.connector.connect(last, REQUEST_TIMEOUT_S)
 
 
-def _add_parts(found: Coverage, connection: Connection, words: list[bytes]) -> None:
+def _add_parts(found: Coverage, connection: Connection, words: list[bytes], show: Callable[[str], None]) -> None:
     cursor = 0
     while True:
         cursor, total, keys, memory, queues, locks = _ask(connection, cursor, words)
         found.total, found.keys, found.memory = found.total + total, found.keys + keys, found.memory + memory
         found.queues.update(map(tuple, queues))
         found.locks.update(pattern.decode() for pattern in locks)
+        show(f"checking which keys the cache would cover: {found.total:,} so far")
         if not cursor:
             return
 
 
 def _ask(connection: Connection, cursor: int, words: list[bytes]) -> Any:
-    return connection.execute(command("CONFIG", "CACHEKEYS", cursor, *words), REQUEST_TIMEOUT_S)
+    return connection.execute(command("CONFIG", "CACHEKEYS", cursor, *words), PART_TIMEOUT_S)

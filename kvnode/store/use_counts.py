@@ -12,6 +12,8 @@ from zlib import crc32
 USES_MAX: Final = 3
 COUNTERS_PER_KEY: Final = 4
 COUNTERS_MIN: Final = 2**16
+GROWTH_MAX: Final = 2**22
+"""Adding this many counters takes a few milliseconds."""
 
 
 class UseCounts:
@@ -20,10 +22,15 @@ class UseCounts:
         self._mask = COUNTERS_MIN - 1
 
     def fit(self, keys: int) -> None:
-        """Grow for this number of keys. Each key keeps its count."""
-        while len(self._counts) < COUNTERS_PER_KEY * keys:
-            self._counts = self._counts * 2
-        self._mask = len(self._counts) - 1
+        """Grow by one step for this number of keys. The table doubles by copying, so each key keeps its count."""
+        left = GROWTH_MAX
+        while left and (size := self._mask + 1) < COUNTERS_PER_KEY * keys:
+            copied = len(self._counts) - size
+            count = min(left, size - copied)
+            self._counts.extend(self._counts[copied : copied + count])
+            left -= count
+            if copied + count == size:
+                self._mask = 2 * size - 1
 
     def note(self, key: bytes, is_hit: bool) -> None:
         """A key that is written, or may be about to be, gets one use, so that it outlasts a lap of the hand."""

@@ -13,6 +13,7 @@ from kvnode.admin.cluster.live_cluster import LiveCluster
 from kvnode.admin.errors import Refusal
 from kvnode.cli.command_line import shell_word
 from kvnode.cli.common import ask_on_terminal, warn
+from kvnode.cli.progress import StatusLine
 from kvnode.config.cache_settings import CACHE_SETTINGS
 from kvnode.config.settings import SETTINGS
 from kvnode.diagnosis.memory import NO_LIMIT
@@ -25,7 +26,8 @@ def confirm_cache(cluster: LiveCluster, values: Mapping[str, str | None], *, yes
     changes = {name: values[name] or str(SETTINGS[name].default) for name in CACHE_SETTINGS if name in values}
     if not may_widen(changes):
         return
-    found = coverage_of(cluster, changes)
+    with StatusLine() as line:
+        found = coverage_of(cluster, changes, line.show)
     echo(f"The cache would cover {found.keys:,} of {found.total:,} keys ({size(found.memory)}).")
     for text in _warnings(found):
         warn(text)

@@ -40,7 +40,7 @@ def _by_partition(keyspace: KeySpace, number: int, is_whole: bool) -> Iterator[l
     position = partitions = 0
     while True:
         if (count := len(_table(keyspace, number, is_whole).dicts)) != partitions:
-            position, partitions = 0, count  # The table has spread its keys anew.
+            position, partitions = 0, count  # The table has redistributed its keys.
         if position == partitions:
             return
         yield list(_table(keyspace, number, is_whole).dicts[position])
