@@ -119,7 +119,7 @@ class Database(Table):
         if place < GROUPED_START:
             return super().page(place, count, bytes_max)
         if self._grouped_order is None:
-            self._grouped_order = GroupedOrder(self.dicts)
+            self._grouped_order = GroupedOrder(self._unmerged, self.index)
         return self._grouped_order.page(self.get, place, count, bytes_max)
 
     def _drop_grouped_order(self) -> None:

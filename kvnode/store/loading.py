@@ -22,14 +22,14 @@ def load_block(keyspace: KeySpace, entries: Sequence[Entry]) -> None:
     Safety: the shorter path bypasses the journal and the snapshots, so nothing may use the keyspace yet."""
     invariant(keyspace.journal.open is None and not keyspace.db.snapshots, "cannot load into a keyspace that is in use")
     try:
-        _apply(keyspace, entries)
+        _apply(keyspace, tuple(entries))
     except (LookupError, TypeError, ValueError) as error:
         raise InvariantError(f"malformed entry in {entries!r:.200}") from error
     while keyspace.merge_some():
         pass
 
 
-def _apply(keyspace: KeySpace, entries: Sequence[Entry]) -> None:
+def _apply(keyspace: KeySpace, entries: tuple[Entry, ...]) -> None:
     created: bytes | None = None  # the key that the previous entry created, in `created_in`
     created_in = keyspace.db
     for entry in entries:
@@ -68,7 +68,7 @@ def _create(keyspace: KeySpace, db: Database, effect: Entry) -> bytes | None:
     if value is None:
         return None
     key: bytes = effect[1]
-    if db.get(key) is not None:
+    if (old := db.put(key, value)) is not None:  # This is rare, and checking first would cost every key a lookup.
+        db.put(key, old)
         return None
-    db.put(key, value)
     return key

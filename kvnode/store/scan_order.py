@@ -18,6 +18,7 @@ from binascii import crc32
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable
 from hashlib import blake2b
+from itertools import islice
 from typing import Any, Final
 
 from kvnode.store.key_batches import CATCH_UP_MAX, count_within, take_last
@@ -35,7 +36,7 @@ GROUP_PLACES: Final = PLACES >> GROUP_SHIFT
 """Within its group, a name has the upper 42 bits of its place."""
 GROUPED_START: Final = 1 << 50
 GROUPED_END: Final = GROUPED_START + GROUPS * GROUP_PLACES
-GROUPING_SLICE: Final = 20_000  # names, at 0.3 to 0.7 microseconds each
+GROUPING_SLICE: Final = 20_000  # names, at 0.2 to 0.7 microseconds each
 
 _crc32: Final[Any] = crc32
 _new_hash: Final = blake2b(digest_size=6).copy  # Copying is twice as fast as constructing.
@@ -147,11 +148,18 @@ class ScanOrder:
 
 
 class GroupedOrder:
-    """A database's keys in the grouped order. Each group is a `ScanOrder`."""
+    """A database's keys in the grouped order. Each group is a `ScanOrder`.
 
-    def __init__(self, dicts: list[dict[bytes, Any]]) -> None:
-        self._unlisted = list(dicts)  # dicts whose names have yet to be added to `_ungrouped`
-        self._ungrouped: list[bytes] = []
+    The names come from the database's `unmerged` keys and its sorted `index`. Unlike its dicts, these mostly have them
+    in the order in which they lie in memory, which halves the time.
+
+    Safety: The unmerged keys are read first, because one that leaves that list meanwhile enters the index."""
+
+    def __init__(self, unmerged: list[bytes], index: Any) -> None:
+        self._unmerged = unmerged
+        self._unmerged_end = len(unmerged)  # The keys before this position have yet to be grouped.
+        self._index = index
+        self._index_start: bytes | None = b""  # So have the indexed keys from this one on.
         self._groups = [ScanOrder([], GROUP_SHIFT) for _ in range(GROUPS)]
         self._touched_bytes = 0  # of all groups
         self._is_catching_up = False
@@ -167,25 +175,37 @@ class GroupedOrder:
     ) -> tuple[list[bytes], int] | None:
         """Like `Table.page`. A page ends with its group at the latest, and PLACES follows the last group."""
         number, offset = divmod(place - GROUPED_START, GROUP_PLACES)
-        self._is_catching_up = self._group_some() or self._update_some(self._groups[number], get)
+        self._is_catching_up = self._group_some(get) or self._update_some(self._groups[number], get)
         if self._is_catching_up:
             return None
         names, end = self._groups[number].page(offset, count, bytes_max)
         place += min(end, GROUP_PLACES) - offset
         return names, PLACES if place == GROUPED_END else place
 
-    def _group_some(self) -> bool:
+    def _group_some(self, get: Callable[[bytes], Any]) -> bool:
         """Hand a slice of the names to their groups, and return whether more remain."""
-        ungrouped, groups = self._ungrouped, self._groups
-        while self._unlisted and len(ungrouped) < GROUPING_SLICE:
-            ungrouped += self._unlisted.pop()
-        count = size = 0
-        while ungrouped and count < GROUPING_SLICE and size < UPDATE_SLICE_BYTES:
-            name = ungrouped.pop()
+        if self._index_start is None:
+            return False
+        end = self._unmerged_end = min(self._unmerged_end, len(self._unmerged))
+        if end:
+            names = take_last(self._unmerged[max(0, end - GROUPING_SLICE) : end], GROUPING_SLICE, UPDATE_SLICE_BYTES)
+            self._unmerged_end -= len(names)
+            self._group([name for name in names if get(name) is not None])
+        elif names := list(islice(self._index.irange(self._index_start), GROUPING_SLICE)):
+            self._index_start = self._group(names) + b"\0"
+        else:
+            self._index_start = None
+        return self._index_start is not None
+
+    def _group(self, names: list[bytes]) -> bytes:
+        """Group the leading names until they exceed UPDATE_SLICE_BYTES, and return the last of them."""
+        groups, size, name = self._groups, 0, b""
+        for name in names:
             groups[group_of(name)].pending.append(name)
-            count += 1
             size += len(name)
-        return bool(ungrouped or self._unlisted)
+            if size > UPDATE_SLICE_BYTES:
+                break
+        return name
 
     def _update_some(self, group: ScanOrder, get: Callable[[bytes], Any]) -> bool:
         before = group.touched_bytes
@@ -194,4 +214,4 @@ class GroupedOrder:
         return has_more
 
     def lists(self) -> list[list[bytes]]:
-        return [self._ungrouped, *[names for group in self._groups for names in group.lists()]]
+        return [names for group in self._groups for names in group.lists()]

@@ -38,6 +38,9 @@ _TEMPLATES: Final = [SEPARATOR + (b"%b" + EQUALS + b"%b" + SEPARATOR) * count fo
 """The format of a packed hash, by its number of fields."""
 _FIELDS_MARK: Final = b"\xff\xff\xff\xfe"
 _new_hash: Final = blake2b(digest_size=DIGEST_BYTES).copy  # Copying is twice as fast as constructing.
+# Compiled code would otherwise look these methods up for each call.
+_update_hash: Final[Any] = blake2b.update
+_end_hash: Final[Any] = blake2b.digest
 _from_bytes: Final[Any] = int.from_bytes
 
 
@@ -178,7 +181,10 @@ class PackedTimedHash(PackedHash):
 
 def _are_distinct_fields(items: tuple[bytes, ...]) -> bool:
     """Return whether `items` are one or more fields, each followed by its value, and no field occurs twice."""
-    return 0 < len(items) == 2 * len(set(items[::2]))
+    for i in range(2, len(items), 2):
+        if items[i] <= items[i - 2]:  # The fields in a checkpoint are sorted, which saves hashing them.
+            return len(items) == 2 * len(set(items[::2]))
+    return len(items) > 0 and not len(items) & 1
 
 
 def pack_plain_hash(items: tuple[bytes, ...]) -> PackedHash | None:
@@ -313,8 +319,8 @@ def digest_of_fields(items: tuple[bytes, ...]) -> bytes | None:
 
 def _hash_field(field: bytes, value: bytes) -> int:
     hashed = _new_hash()
-    hashed.update(b"%b%b%b" % (length_of(field), field, value))
-    number: int = _from_bytes(hashed.digest())
+    _update_hash(hashed, b"%b%b%b" % (length_of(field), field, value))
+    number: int = _from_bytes(_end_hash(hashed))
     return number
 
 

@@ -97,3 +97,15 @@ def test_scans_across_nodes_return_every_key_that_exists_throughout(seed: int) -
             found += keys
         assert throughout <= set(found)
         assert len(found) == len(set(found))
+
+
+@pytest.mark.parametrize("merged", [1, 70, 400])
+def test_keys_that_enter_the_index_while_they_are_grouped_are_returned(merged: int, monkeypatch) -> None:
+    monkeypatch.setattr(scan_order, "UPDATE_SLICE_BYTES", 200)
+    view = node()
+    db, added = view.keyspace.db, [key + b"+" for key in KEYS]
+    db.merge_some()
+    view.keyspace.apply([("SET", key, b"") for key in added])
+    while db.page(scan_order.GROUPED_START, 1, 1) is None:
+        db.merge_some(merged)
+    assert sorted(rest_of_scan(view, b"0")) == sorted(KEYS + added)
