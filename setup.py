@@ -31,7 +31,8 @@ from setuptools.command.build_ext import build_ext
 COMPILED = {
     "kvnode": "invariant latencies packing record_head reply versions",
     "kvnode/access": "patterns permissions state",
-    "kvnode/log": "checkpoint files mark metadata operations record recovery segment stored timed_files wal window",
+    "kvnode/log": "checkpoint files mark metadata operations record recovery segment stored timed_files trash wal "
+    "window",
     "kvnode/log/repair": "runs",
     "kvnode/net": "fields frames replies requests",
     "kvnode/node": "applying committed_settings context disk_health disk_ops events long_turns node read_barriers "
@@ -39,6 +40,7 @@ COMPILED = {
     "kvnode/node/cache": "cache hand rules sizes",
     "kvnode/node/checkpoint_builder": "changes fold renames runs",
     "kvnode/node/cluster": "cluster cluster_time cluster_users voter_admission",
+    "kvnode/node/commands": "cache_preview",
     "kvnode/node/feed": "blocked page readers request scope source",
     "kvnode/node/forwarding": "outcomes scripts sender",
     "kvnode/node/peers": "catch_up_progress clocks commit_notices links peers record_validation tail wire",

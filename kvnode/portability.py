@@ -76,6 +76,17 @@ else:
     fdatasync = fsync
 
 
+def is_only_descriptor(fd: int) -> bool:
+    """Return whether it is certain that nobody else has the file open. Linux grants a write lease only then."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)  # An open during the lease would otherwise kill with SIGIO.
+            fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+            fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+            return True
+    return False
+
+
 def drop_cache(fd: int) -> None:
     """Evict a file's clean pages, and disable readahead on `fd`. On macOS, the pages stay cached."""
     if sys.platform != "darwin":

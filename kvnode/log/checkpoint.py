@@ -38,7 +38,16 @@ import msgpack
 
 from kvnode import versions
 from kvnode.log.errors import ForeignLogError
-from kvnode.log.files import CHUNK_BYTES, Files, file_size, make_directories, read_piece, replacing, sync_and_evict
+from kvnode.log.files import (
+    CHUNK_BYTES,
+    Files,
+    file_size,
+    make_directories,
+    read_piece,
+    replacing,
+    sync_and_evict,
+    write_paced,
+)
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import HEADER_BYTES, PAYLOAD_BYTES_MAX, BadRecord, frame, read_error_to_bad_record, unframe
 from kvnode.packing import Packing
@@ -169,7 +178,7 @@ class _Writer:
     def write(self, payload: bytes) -> None:
         data = frame(payload)[0]
         if self._fd is not None:
-            self._files.pwrite(self._fd, data, self._start + self.size)
+            write_paced(self._files, self._fd, data, self._start + self.size)
         self.digest.update(data)
         self.size += len(data)
 
@@ -199,12 +208,13 @@ def read_checkpoint(
 
 
 def blocks(
-    files: Files, path: Path, start: int = 0, *, decodes: bool = True
+    files: Files, path: Path, start: int = 0, *, decodes: bool = True, verified_digest: bytes = b""
 ) -> Generator[Sequence[Any], None, Checkpoint]:
     """Yield a checkpoint's entries block by block. The digest is only verified after the last block.
 
     If `start` is above 0, the checkpoint is embedded in a larger file at that offset, and other data may follow it.
     If `decodes` is false, only the length of a block has a meaning.
+    With the `verified_digest` from an earlier read, the file is not hashed again. The frames' checksums still apply.
     Raises BadRecord if the checkpoint is corrupt, ForeignLogError if its format is newer, or OSError.
     """
     fd = files.open_read(path)
@@ -225,10 +235,11 @@ def blocks(
             if head[7] > versions.SUPPORTED:
                 raise ForeignLogError(f"{path} needs cluster version {head[7]}. Use a newer release of kvnode.")
             yield (("VERSION", head[7]),)
-        digest = blake2b(digest_size=DIGEST_BYTES)
+        hashed = blake2b(digest_size=DIGEST_BYTES)
         size = count = entries = 0
         while True:
-            digest.update(data)
+            if not verified_digest:
+                hashed.update(data)
             size += len(data)
             block, data = _read_frame(files, fd, start + size, decodes=decodes)
             if block[0] == "end":
@@ -236,13 +247,14 @@ def blocks(
             count += 1
             entries += len(block)
             yield block
-        if block != ("end", count, entries, digest.digest()):
+        digest = verified_digest or hashed.digest()
+        if block != ("end", count, entries, digest):
             raise BadRecord("digest or block count mismatch in the checkpoint trailer", start + size)
         size += len(data)
         if not start and files.size(fd) != size:
             raise BadRecord("unexpected data after the checkpoint trailer", size)
         cluster_id, seq, term, checksum, time_ms = head[2:7]
-        return Checkpoint(path, cluster_id, RecordEnd(seq, term, checksum), time_ms, entries, size, digest.digest())
+        return Checkpoint(path, cluster_id, RecordEnd(seq, term, checksum), time_ms, entries, size, digest)
     finally:
         files.close(fd)
 
@@ -294,9 +306,10 @@ class StoredState:
     files: Files
     path: Path
     start: int = 0
+    verified_digest: bytes = b""
 
     def blocks(self) -> Iterator[Sequence[Any]]:
-        return blocks(self.files, self.path, self.start)
+        return blocks(self.files, self.path, self.start, verified_digest=self.verified_digest)
 
     def locate(self, number: int, keys: Container[bytes], rest: Callable[[], None]) -> dict[bytes, int]:
         """Return the offset of the first block of each of `keys` in a database. The digest is not verified."""

@@ -33,6 +33,7 @@ class Files(Protocol):
     def pread(self, fd: int, count: int, offset: int) -> bytes: ...
     def pwrite(self, fd: int, data: bytes, offset: int) -> None: ...
     def truncate(self, fd: int, size: int) -> None: ...
+    def truncate_unshared(self, path: Path, size: int) -> bool: ...
     def fsync(self, fd: int) -> None: ...
     def fdatasync(self, fd: int) -> None: ...
     def fsync_dir(self, path: Path) -> None: ...
@@ -109,6 +110,19 @@ class RealFiles:
     def truncate(self, fd: int, size: int) -> None:
         os.ftruncate(fd, size)
 
+    def truncate_unshared(self, path: Path, size: int) -> bool:
+        """Truncate a file unless it may have another name or another reader. Return whether it was truncated.
+
+        Safety: A program that is copying the file, or has linked it into a backup, must keep all of its data."""
+        fd = self.open_write(path)
+        try:
+            is_unshared = os.fstat(fd).st_nlink == 1 and portability.is_only_descriptor(fd)
+            if is_unshared:
+                self.truncate(fd, size)
+            return is_unshared
+        finally:
+            self.close(fd)
+
     def fsync(self, fd: int) -> None:
         portability.fsync(fd)
 
@@ -164,6 +178,8 @@ class RealFiles:
 REAL: Final = RealFiles()
 CHUNK_BYTES: Final = 256 * 1024
 """The size of one read. Larger reads increase the tail latency of concurrent fsyncs on the same disk."""
+SYNC_STEP_BYTES = 8 * 1024 * 1024
+"""The distance between the fsyncs of `write_paced`. It is not Final, so that tests can lower it."""
 PAGE_BYTES: Final = os.sysconf("SC_PAGESIZE")
 
 
@@ -174,6 +190,15 @@ def file_size(files: Files, path: Path) -> int:
         return files.size(fd)
     finally:
         files.close(fd)
+
+
+def write_paced(files: Files, fd: int, data: bytes, offset: int) -> None:
+    """Write the next piece of a large file, and fsync it at intervals.
+
+    The kernel would otherwise write gigabytes in one burst, and the log's fsyncs would wait behind them."""
+    files.pwrite(fd, data, offset)
+    if offset // SYNC_STEP_BYTES != (offset + len(data)) // SYNC_STEP_BYTES:
+        files.fdatasync(fd)
 
 
 def sync_and_evict(files: Files, path: Path) -> None:

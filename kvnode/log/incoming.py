@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from kvnode.log.checkpoint import DIRECTORY, RECEIVED, checkpoint_path, checkpoint_seqs, end_of_frames, read_checkpoint
-from kvnode.log.files import Files, make_directories, sync_and_evict
+from kvnode.log.files import Files, make_directories, sync_and_evict, write_paced
 from kvnode.log.record import BadRecord
 
 PART: Final = ".part"
@@ -46,7 +46,7 @@ def save_piece(files: Files, directory: Path, seq: int, offset: int, data: bytes
     else:
         fd = files.open_write(path)
     try:
-        files.pwrite(fd, data, offset)
+        write_paced(files, fd, data, offset)
     finally:
         files.close(fd)
 

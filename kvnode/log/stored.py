@@ -22,6 +22,7 @@ from kvnode.log.repair.scrub import BadRange, Piece, find_bad
 from kvnode.log.retention import plan_retention
 from kvnode.log.segment import HEADER_BYTES_MAX, Segment, segment_after, segment_to_follow
 from kvnode.log.space import Space, measure_space, segment_sizes
+from kvnode.log.trash import Trash
 
 
 class StoredLog:
@@ -35,6 +36,7 @@ class StoredLog:
         self.identity = identity
         self.base = base
         self.files = files
+        self.trash = Trash(files, directory)
         # Protects the segment indexes and `_generation`, which every truncation, compaction and repair increments.
         # A reader in another thread retries if the generation changed while it was reading.
         self._guard = threading.Lock()
@@ -186,6 +188,8 @@ class StoredLog:
     ) -> None:
         """Delete what retention.py does not keep. The `pinned` checkpoints and their log are kept too.
 
+        Large files go to the `trash`, unless their space is needed now.
+
         Safety: data is deleted only if a checkpoint that has just been `verified` covers it. An unverified file could
         be corrupt, and the data would then be lost.
 
@@ -197,9 +201,10 @@ class StoredLog:
         if not sizes:
             return
         kept, log_start = plan_retention(sizes, segment_sizes(files, directory), retain_bytes, bytes_to_free)
+        delete = files.unlink if bytes_to_free else self.trash.take
         for seq in seqs:
             if seq < kept[-1] and seq not in kept and seq not in pinned:
-                files.unlink(checkpoints.checkpoint_path(directory, seq))
+                delete(checkpoints.checkpoint_path(directory, seq))
                 files.fsync_dir(directory / checkpoints.DIRECTORY)
         oldest_seq = min([log_start, *pinned])
         paths = segment_paths(files, directory)
@@ -213,7 +218,7 @@ class StoredLog:
                     del self._segments[0]
                     self._generation += 1
                     self.base = end
-            files.unlink(path)
+            delete(path)
             files.fsync_dir(directory)
 
     def _end_before(self, first_seq: int, path: Path) -> RecordEnd | None:

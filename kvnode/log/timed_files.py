@@ -148,6 +148,9 @@ class TimedFiles:
     def truncate(self, fd: int, size: int) -> None:
         self._files.truncate(fd, size)
 
+    def truncate_unshared(self, path: Path, size: int) -> bool:
+        return self._files.truncate_unshared(path, size)
+
     def drop_cache(self, fd: int) -> None:
         self._files.drop_cache(fd)
 

@@ -216,6 +216,10 @@ class WriteAheadLog(StoredLog):
             self._apply_retention(verified, retain_bytes, bytes_to_free, pinned)
         return self.base
 
+    def free_some_trash(self) -> None:
+        with self.operations("delete a compacted file"):
+            self.trash.free_some()
+
     def repair(self, before: RecordEnd, to_seq: int, data: bytes) -> None:
         """Rewrite the records (before.seq, to_seq] with `data`, which the caller has verified against known checksums.
 

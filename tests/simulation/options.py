@@ -11,7 +11,7 @@ from dataclasses import dataclass, fields, replace
 from random import Random
 
 from kvnode import versions
-from kvnode.log import checkpoint
+from kvnode.log import checkpoint, files, trash
 from kvnode.node import applying, turn
 from kvnode.node.checkpoint_builder import fold, runs
 from kvnode.node.cluster import cluster_version
@@ -231,6 +231,8 @@ class Options:
             (cluster_version, "RAISE_DELAY_MS", 300.0),
             (fold, "RUN_BYTES", self.run_bytes),
             (fold, "MERGED_RUNS_MAX", 8),
+            (trash, "STEP_BYTES", self.run_bytes),
+            (files, "SYNC_STEP_BYTES", 4 * self.run_bytes),
             (runs, "FILE_STEP_BYTES", self.run_bytes),
             (applying, "ENTRIES_PER_TURN", self.entries_per_turn),
             (subscriptions, "BACKLOG_BYTES_MAX", self.backlog_bytes_max),

@@ -10,7 +10,7 @@ from pathlib import Path
 from kvnode.admin.backup.source import IndexedRecords, LogSource, end_of
 from kvnode.log.backup_format import HEAD, HEAD_BYTES_MAX, START, Backup, open_backup, trailer
 from kvnode.log.checkpoint import Checkpoint, StoredState, read_checkpoint, write_state
-from kvnode.log.files import Files, file_size
+from kvnode.log.files import Files, file_size, write_paced
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, Record, why_not_next
 from kvnode.log.window import Window
@@ -54,7 +54,7 @@ class VerifiedBackup:
             self._end_ms,
             self._size,
             has_log=self._backup.has_log,
-            state=StoredState(self._files, path, self._backup.start),
+            state=StoredState(self._files, path, self._backup.start, state.digest),
             records=IndexedRecords(partial(self._seek, path)),
         )
 
@@ -112,5 +112,5 @@ class BackupWriter:
 
     def add(self, data: bytes) -> None:
         """Append raw bytes: the next piece of a checkpoint file, or records that follow the checkpoint."""
-        self._files.pwrite(self._fd, data, self.size)
+        write_paced(self._files, self._fd, data, self.size)
         self.size += len(data)

@@ -34,6 +34,7 @@ from kvnode.log.errors import LogError
 from kvnode.log.files import Files, make_directories, sync_and_evict
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
+from kvnode.log.trash import delete_some
 from kvnode.log.viewing.large_record import LargeEntries
 from kvnode.log.viewing.listing import Listing, list_log
 from kvnode.log.viewing.reader import Found, Reader
@@ -110,8 +111,8 @@ class _Fold:
             made = write_checkpoint(files, self._directory, log.whose[0], end, time_ms, entries)
         finally:
             for name in files.listdir(self._directory / DIRECTORY):
-                if name.endswith(".tmp"):
-                    files.unlink(self._directory / DIRECTORY / name)
+                while name.endswith(".tmp") and delete_some(files, self._directory / DIRECTORY / name):
+                    self._rest()
         # The log before this checkpoint will be deleted, so verify that it is intact on disk.
         if verify_checkpoint(files, made.path, self._rest) != made.digest:
             raise BadRecord("the checkpoint read back from disk differs from what was written")
@@ -152,12 +153,13 @@ class Folding:
         self._changes = LogChanges(self._preamble)
         self._size = 0
         self._flushed: set[int] = set()
-        self._has_renamed = False
+        self._has_entries = self._has_renamed = False
 
     def add(self, entries: Sequence[Entry], size: int) -> None:
         """Add the next entries, which take `size` bytes in the log."""
         changes = self._changes
         changes.add(entries)
+        self._has_entries = True
         self._size += size
         if changes.flushed:
             self._drop(changes.flushed)
@@ -178,7 +180,9 @@ class Folding:
         """Return the folded entries. Call this once, after the last `add`.
 
         `before` is the state that precedes the added entries, and `on_block` is called with each of its blocks."""
-        preamble, keys = self._preamble.fold(_entries_of(before, on_block))
+        preamble, keys = self._preamble.fold(chain.from_iterable(_blocks_of(before, on_block)))
+        if not self._has_entries:
+            return chain(preamble, keys)
         if len(self._flushed) == DATABASES:
             keys = iter(())
         renames: dict[int, Renames] = {}
@@ -264,10 +268,16 @@ class _Sections:
     def take(self, number: int) -> Iterator[Entry]:
         """Yield the entries of a database without their number. Those of all lower databases must have been taken."""
         entry = self._next
-        while entry is not None and (entry[1] if entry[0] == "IN" else 0) == number:
+        while entry is not None and _database_of(entry) == number:
             yield entry[2] if number else entry
             entry = next(self._entries, None)
         self._next = entry
+
+
+def _database_of(entry: Entry) -> int:
+    verb: str = entry[0]
+    number: int = entry[1] if verb == "IN" else 0
+    return number
 
 
 def _merged(runs: list[Extent]) -> Iterator[tuple[bytes, Any]]:
@@ -276,8 +286,8 @@ def _merged(runs: list[Extent]) -> Iterator[tuple[bytes, Any]]:
             yield key, change
 
 
-def _entries_of(state: StoredState | None, on_block: Callable[[Sequence[Entry]], None]) -> Iterator[Entry]:
+def _blocks_of(state: StoredState | None, on_block: Callable[[Sequence[Entry]], None]) -> Iterator[Sequence[Entry]]:
     if state is not None:
         for block in state.blocks():
             on_block(block)
-            yield from block
+            yield block

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import msgpack
 
-from kvnode.log.files import CHUNK_BYTES, Files
+from kvnode.log.files import CHUNK_BYTES, Files, write_paced
 from kvnode.log.space import SPILL_BYTES
 from kvnode.node.checkpoint_builder.changes import KEY_OVERHEAD_BYTES, PIECE_BYTES, Run, base_of, pieces_of
 from kvnode.packing import Packing
@@ -63,7 +63,7 @@ class Spool:
         fd = self._files.open_write(self._path) if self._file_bytes else self._files.create(self._path)
         try:
             for number in list(self._tail):
-                self._files.pwrite(fd, bytes(self._tail.pop(number)), number * self._chunk_bytes)
+                write_paced(self._files, fd, bytes(self._tail.pop(number)), number * self._chunk_bytes)
                 self._rest()
         finally:
             self._files.close(fd)

@@ -40,6 +40,8 @@ MARK_S: Final = 1.0
 from a torn write."""
 RETRY_S: Final = 0.25
 """Interval for checking free disk space and retrying queued operations."""
+TRASH_S: Final = 0.01
+"""The pause between two steps that free the space of compacted files (log/trash.py)."""
 RESERVE_APPEND_BYTES_MAX: Final = 64 * 1024
 """Total bytes of the reserve that appends may use until it is refilled. The rest is kept for hard state writes."""
 THROTTLE_S: Final = 4.0
@@ -114,7 +116,7 @@ class LogWriter:
         self._is_slow = False
         self._unmarked_since_s: float | None = None  # When the durable marker fell behind the log.
         self._is_full = self._is_low = False
-        self._retry_at_s = self._look_at_s = 0.0
+        self._retry_at_s = self._look_at_s = self._trash_at_s = 0.0
         self._look_at_bytes = 0  # free space is measured again once the log has written this much, or at `_look_at_s`
         self._space = UNLIMITED
         self._throttle_s_per_byte = 0.0
@@ -125,6 +127,8 @@ class LogWriter:
 
     @property
     def pause_s(self) -> float | None:
+        if self._reserved is not None and self._reserved.trash.paths:
+            return TRASH_S
         if self._is_full:
             return max(0.0, self._retry_at_s - self._clock())
         return None if self._unmarked_since_s is None and not self._is_low else IDLE_S
@@ -171,9 +175,12 @@ class LogWriter:
             self._unmarked_since_s = now_s
         elif now_s - self._unmarked_since_s >= MARK_S:
             self._sync_mark()  # The completion events are already posted, so this does not delay them.
+        if now_s >= self._trash_at_s:
+            self._free_some_trash()
 
     def pause(self) -> None:
-        """Do the idle work: retry queued operations, check free space and sync the durable marker."""
+        """Do the idle work: free trash, retry queued operations, check free space and sync the durable marker."""
+        self._free_some_trash()
         if self._is_full:
             events: list[ev.Event] = []
             self._retry(events)
@@ -182,6 +189,11 @@ class LogWriter:
         if self._reserved is not None:
             self._check_free_space(self._reserved, self._clock())
         self._sync_mark()
+
+    def _free_some_trash(self) -> None:
+        if self._reserved is not None and self._reserved.trash.paths:
+            self._reserved.free_some_trash()
+            self._trash_at_s = self._clock() + TRASH_S
 
     def _pace_catch_up(self, took_s: float) -> None:
         """Rest after a catch-up write, and find out after the first ones whether the disk is slow."""

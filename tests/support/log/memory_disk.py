@@ -235,6 +235,14 @@ class MemoryDisk:
         self._call("truncate", path.name)
         file.truncate(size)
 
+    def truncate_unshared(self, path: Path, size: int) -> bool:
+        file = self.file(path)
+        if any(other is file for _, other in self._open.values()):
+            return False
+        self._call("truncate", path.name)
+        file.truncate(size)
+        return True
+
     def fsync(self, fd: int) -> None:
         self._sync("fsync", fd)
 
@@ -257,6 +265,7 @@ class MemoryDisk:
 
     def unlink(self, path: Path) -> None:
         directory, name = _split(path)
+        self.file(path)
         self._call("unlink", name)
         del self.cached[directory][name]
 

@@ -11,6 +11,7 @@ import msgpack
 import pytest
 
 from kvnode.log import checkpoint as module
+from kvnode.log import files
 from kvnode.log.checkpoint import Checkpoint, read_checkpoint, write_checkpoint
 from kvnode.log.errors import ForeignLogError
 from kvnode.log.mark import RecordEnd
@@ -114,3 +115,26 @@ def test_a_block_that_is_not_msgpack_is_detected_without_decoding(payload: bytes
     disk.put(path, data[: 11 + int.from_bytes(data[7:11])] + frame(payload)[0])
     with pytest.raises(BadRecord, match="not valid msgpack"):
         read_checkpoint(disk, path)
+
+
+def test_a_checkpoint_reaches_the_disk_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(files, "SYNC_STEP_BYTES", 1000)
+    disk, unsynced = MemoryDisk(), []
+    disk.on_call = lambda: unsynced.extend(
+        len(file.data) - len(file.synced) for file in map(disk.file, disk.contents())
+    )
+    assert write(disk, ENTRIES * 20).size > 10_000
+    assert 800 < max(unsynced) < 1200
+
+
+def test_a_change_after_the_verification_is_detected() -> None:
+    disk = MemoryDisk()
+    verified = write(disk)
+    state = module.StoredState(disk, verified.path, 0, verified.digest)
+    assert [entry for block in state.blocks() for entry in block] == ENTRIES
+    disk.file(verified.path).data[300] ^= 1
+    with pytest.raises(BadRecord, match="checksum"):
+        list(state.blocks())
+    write(disk, ENTRIES[::-1])
+    with pytest.raises(BadRecord, match="digest"):
+        list(state.blocks())
