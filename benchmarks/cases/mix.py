@@ -6,12 +6,14 @@ stream have an element per six keys.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
+from hiredis import pack_command
+
 from benchmarks.cases.importing import EXPIRY_MS, Command
 from benchmarks.keys import key_name
-from kvclient.wire import pack
 
 VALUE = "v" * 100
 
@@ -20,7 +22,9 @@ def write_mix(path: Path, keys: int) -> None:
     """Write the commands that create the mix, for `redis-cli --pipe`."""
     with path.open("wb") as file:
         for number in range(keys):
-            file.writelines(map(pack, _commands_for(number)))
+            file.writelines(map(pack_command, _commands_for(number)))  # type: ignore[arg-type]
+        file.flush()
+        os.fsync(file.fileno())  # A later writeback would stall the disk during the measurement.
 
 
 def _commands_for(number: int) -> Iterator[Command]:
