@@ -12,7 +12,7 @@ seq, so that reads never wait for a record that cannot be written. Writes resume
 Safety: a refused write is never in a record, because the open batch is rolled back first. A record that was already
 proposed keeps its (seq, term). Its commands get their replies when it commits, or -UNKNOWN when they time out.
 
-The disk is stalled if it has had a pending append for an election timeout without completing any operation. If the
+The disk is stalled if it has had a pending append for an election timeout without completing any fsync. If the
 other members have committed entries that the leader has not written yet, they do not need its disk. The leader then
 transfers leadership, or steps down if the transfer fails. Otherwise it stays, because its vote and its disk are needed
 and a cluster of slow disks still needs a leader. Heartbeats do not wait for the disk.
@@ -62,6 +62,7 @@ class DiskHealth:
         self._full_since_ms = turn.now_ms
         self._room_since_ms = inf  # when space became free, until `FREE_SPACE_STABLE_MS` has passed
         self._pending_since_ms: float | None = None
+        self._fsyncs = 0
         self.changed_ms = turn.now_ms  # when the term or the leader last changed
         self._refusal: str | None = None
         self._successor: str | None = None
@@ -106,6 +107,12 @@ class DiskHealth:
         """Reset the stall timer after a disk operation has completed."""
         is_done = self.raft.durable_seq == self.raft.index.last_seq
         self._pending_since_ms = None if is_done else self.turn.now_ms
+
+    def note_fsyncs(self, total: int) -> None:
+        """Each fsync is progress, because one operation, such as compaction, may need dozens."""
+        if total != self._fsyncs:
+            self._fsyncs = total
+            self.finished()
 
     @property
     def stalled_ms(self) -> float:

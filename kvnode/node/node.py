@@ -100,6 +100,7 @@ class Node:
         self.current_turn = turn = Turn(process.incidents, now_ms, wall_ms, process.stopwatch)
         self.raft = raft = _recover_raft(config, recovered, applier, random, now_ms)
         self.applier = applier
+        self._log_counters = log_counters
         self.context = node = NodeContext(config, turn, raft, applier, CommandStats(process.clock), Nonces(random))
         self.disk, self.deferred_applier = node.disk, node.deferred_applier
         self.read_barriers = reads = ReadBarriers(raft)
@@ -378,6 +379,7 @@ class Node:
         """Check timeouts, run background tasks and retry blocked sessions."""
         self._sweep_due_ms = self.current_turn.now_ms + SWEEP_INTERVAL_MS
         self._decide_read_overlap()
+        self.disk.note_fsyncs(self._log_counters.fsyncs)
         self._check_disk()
         self.long_turns.sweep()
         if self.raft.may_be_outdated:

@@ -38,6 +38,17 @@ def test_leader_with_a_stalled_disk_transfers_leadership_after_an_election_timeo
     assert [cluster.client(at).ask("INCR n") for at in "ABC"] == [1, 2, 3]
 
 
+def test_an_operation_with_many_fsyncs_is_stalled_only_once_they_stop() -> None:
+    cluster = led_by("A")
+    write_behind_a_stalled_disk(cluster)
+    for _ in range(10):
+        cluster.run(300)
+        cluster.hosts["A"].up._log_counters.fsyncs += 1
+    assert cluster.leaders == ["A"]
+    cluster.run(650)
+    assert cluster.leaders == ["B"]
+
+
 def test_slow_disk_that_makes_progress_is_not_stalled() -> None:
     """The disk is always busy and behind, but it keeps completing operations."""
     cluster = led_by("A")
