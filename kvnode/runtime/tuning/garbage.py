@@ -23,6 +23,7 @@ COLLECTION_S_MAX: Final = 0.002
 """The survivors of a collection that takes more CPU time than this are frozen."""
 INTERVAL_S: Final = 0.1
 """The CPU time that the process may use between two collections."""
+CONTAINERS: Final = (list, dict, set, deque)
 LARGE_MIN: Final = 100
 VISITED_MAX: Final = 50_000
 """The containers with LARGE_MIN elements are frozen without a visit if together they have more than this."""
@@ -48,7 +49,7 @@ def collect_garbage() -> None:
 
     A hidden container keeps its elements alive. Freezing without a collection would instead keep all garbage."""
     began_s = time.thread_time()
-    large = [each for kind in (dict, list, set, deque) for each in _find_large(kind)]
+    large = _find_large()
     hidden = large if sum(map(len, large)) > VISITED_MAX else []
     list(map(_untrack, hidden))
     gc.collect()
@@ -58,12 +59,14 @@ def collect_garbage() -> None:
         gc.freeze()
 
 
-def _find_large(kind: type) -> list[Any]:
-    """Return the large containers of one type that are not frozen."""
+def _find_large() -> list[Any]:
+    """Return the large containers that are not frozen."""
     # This step has no bytecode either. Another thread would fail to build a tuple while `get_objects` refers to it.
-    found = list(filter(kind.__instancecheck__, chain.from_iterable(map(call, [gc.get_objects]))))
-    large = [each for each in found if len(each) >= LARGE_MIN and each is not found]
-    found.clear()  # The list of all lists contains itself.
+    found = list(filterfalse(tuple.__instancecheck__, chain.from_iterable(map(call, [gc.get_objects]))))
+    large = [
+        each for each in found if issubclass(type(each), CONTAINERS) and len(each) >= LARGE_MIN and each is not found
+    ]
+    found.clear()  # The list contains itself.
     return large
 
 
