@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from kvclient.migration.servers.server import Interrupted, Server
-from kvnode.admin.recover import merging, values
+from kvnode.admin.recover import markers, merging, values
 from tests.support.cli.recovering import recover, seq_of
 from tests.support.cli.running import run
 from tests.support.forms import size
@@ -73,7 +73,7 @@ def test_every_job_runs_once(client, monkeypatch, tmp_path, seed):
         return replies
 
     random, exchange = Random(seed), Server.exchange
-    application = Application(client, random)
+    application, interrupted = Application(client, random), []
     monkeypatch.setattr(merging, "PIECE_ELEMENTS", 2)
     monkeypatch.setattr(values, "BATCH_WEIGHT", 1500)
     for _ in range(3):
@@ -82,11 +82,21 @@ def test_every_job_runs_once(client, monkeypatch, tmp_path, seed):
             careless.setattr(Server, "exchange", disturbed)
             for _ in range(5):
                 application.step()
-                careless.setenv("XDG_STATE_HOME", str(tmp_path / random.choice(["state", "another machine"])))
+                machine = str(tmp_path / random.choice(["state", "another machine"]))
+                careless.setenv("XDG_STATE_HOME", machine)
                 options = random.choice([[], ["--merge"]]) + random.choice([[], ["--match", "a:*"], ["--db", "0"]])
                 result = run("recover", "--undo", str(seq), "--yes", *options)
                 assert result.exit_code in (0, 130), result.output
+                if result.exit_code:
+                    interrupted.append((machine, seq, options))
         recover("--undo", seq, "--yes", "--merge")
     while application.work("a") or application.work("b"):
         pass
-    assert (application.finished, client.keys()) == (application.sent, [])
+    assert application.finished == application.sent
+
+    # A run that was interrupted after its last write keeps its marker until it is repeated, or the marker expires.
+    assert all(markers.run_of(key) and client.ttl(key) > 0 for key in client.keys())
+    for machine, seq, options in interrupted:
+        monkeypatch.setenv("XDG_STATE_HOME", machine)
+        recover("--undo", seq, "--yes", *options)
+    assert client.keys() == []
