@@ -45,6 +45,7 @@ REFUSED = {
     "COMMAND|GETKEYS": "Invalid command",
     "COMMAND|GETKEYSANDFLAGS": "Invalid command",
     **dict.fromkeys(("CONFIG|CLUSTERSET", "CONFIG|CLUSTERUNSET"), "-"),  # An unknown or a local setting.
+    "CONFIG|CACHEKEYS": "setting",
     "BACKUP": "-",
     "RELAY": "can be relayed",
     "CONFIG|SET": "CONFIG SET",
