@@ -51,6 +51,7 @@ FIELD_EXPIRY: Final = 4
 LUA_SERVER: Final = 4
 REDIS_7_4: Final = 4
 
+ACL_NAMES: Final = 5
 ARCHIVE_CLAIMS: Final = 5
 ARCHIVE_STATE: Final = 5
 EVICTION: Final = 5

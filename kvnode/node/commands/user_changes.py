@@ -6,6 +6,7 @@ client's node. The commands have `sets_mode`, so a connection's changes are neve
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from kvnode import versions
@@ -22,6 +23,8 @@ SET: Final = b"\0ACLSETUSER"
 DELETE: Final = b"\0ACLDELUSER"
 USERS_MAX: Final = 10_000
 USER_BYTES_MAX: Final = 64 * 1024
+_NEW_RULE: Final = re.compile(rb" \(?([+-](?:usage|acl\|oldlogins|config\|cachekeys))\b")
+"""A rule with a command that is unknown below `versions.ACL_NAMES`."""
 
 
 def _check_size(size: int) -> None:
@@ -90,6 +93,9 @@ def _set(store: Evaluation, args: Command) -> Reply:
     except AclError as error:
         raise CommandError(f"ERR Error in ACL SETUSER: {error}") from None
     _check_size(len(name) + len(rules))
+    # Safety: An older release would neither admit nor list the user, who would return after the next upgrade.
+    if (new := _NEW_RULE.search(rules)) and (reason := store.host.why_not_version(versions.ACL_NAMES)):
+        raise CommandError(f"ERR Error in ACL SETUSER: older releases cannot read {new[1].decode()}, so {reason}")
     if not before and len(settings) >= USERS_MAX and sum(each.startswith(USER) for each in settings) >= USERS_MAX:
         raise CommandError(f"ERR the cluster has too many users (the limit is {USERS_MAX})")
     if rules != before:

@@ -4,7 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from kvnode import versions
 from tests.support.node.secured import load_users
+from tests.support.small_cluster import led_by
 
 USERS = b"""user default off
 user admin on >secret ~* &* +@all
@@ -41,6 +43,18 @@ def test_a_wrong_change_of_a_user_is_refused(tools, command, code, reason):
     Path("own").write_text("secret")
     assert reason in tools.refused(f"user {command}", code)
     assert {path.name: path.read_text() for path in Path().iterdir()} == {"own": "secret"}
+
+
+@pytest.mark.parametrize("rules", ["+info +USAGE", "+@all -acl|oldlogins", "(+config|cachekeys)", "+usage|0"])
+def test_a_user_that_a_rollback_would_hide_needs_the_upgrade_finished(tools, rules):
+    tools.cluster = led_by("A", cluster_version_max=versions.ACL_NAMES - 1)
+    load_users(tools.cluster, USERS)
+    tools.run("user add other ~usage ~a+usage +memory|usage")
+    command = f"user add app --save-password new -- {rules}"
+    assert f"needs cluster version {versions.ACL_NAMES}" in tools.refused(command)
+    tools.run("upgrade finish")
+    tools.run(command)
+    assert can_log_in(tools, "new")
 
 
 def test_the_password_of_an_existing_user_is_rotated(tools):
