@@ -47,6 +47,14 @@ def exit_on_signal(number: int, frame: FrameType | None) -> NoReturn:
     raise SystemExit(128 + number)
 
 
+def ignore_sighup_as_service() -> None:
+    """Without a controlling terminal, SIGHUP is a request to reload, which must not stop the process."""
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
+    except OSError:
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
+
 @contextmanager
 def interruptible(message: str) -> Iterator[None]:
     """Let the block clean up after SIGTERM or Ctrl-C, then exit. `message` is printed after Ctrl-C."""

@@ -16,7 +16,7 @@ import click
 
 from kvclient.cli.terminal import echo
 from kvnode.admin.errors import Refusal
-from kvnode.cli.common import cluster_option, config_option, setting_options, warn
+from kvnode.cli.common import cluster_option, config_option, ignore_sighup_as_service, setting_options, warn
 from kvnode.config import single_node
 from kvnode.config.config import Config, config_file, load
 from kvnode.config.redis_conf import RedisConfError
@@ -57,8 +57,7 @@ def start(file: Path | None, **options: str | None) -> None:
       5  the listen address is not available or does not resolve yet
       6  this member was removed from the cluster; do not restart it
     """
-    if not _has_terminal():  # SIGHUP then asks for a reload, which the node does whenever its files change.
-        signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    ignore_sighup_as_service()
     for number in (signal.SIGTERM, signal.SIGHUP):  # As PID 1, the process would ignore these by default.
         if signal.getsignal(number) == signal.SIG_DFL:
             signal.signal(number, lambda number, frame: os._exit(0))
@@ -73,15 +72,6 @@ def start(file: Path | None, **options: str | None) -> None:
         _refuse_other_cluster(config.data)
     sys.stderr = sys.__stderr__ or sys.stderr  # The server log must see write errors to count lost lines.
     _serve(config, options, file)
-
-
-def _has_terminal() -> bool:
-    """Whether this process has a controlling terminal, even if its standard streams are redirected."""
-    try:
-        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
-    except OSError:
-        return False
-    return True
 
 
 def _serve(config: Config, options: dict[str, str | None], file: Path | None) -> NoReturn:

@@ -13,7 +13,7 @@ import click
 
 from kvclient.cli.terminal import echo
 from kvnode.admin.formatting import moment
-from kvnode.cli.common import interruptible
+from kvnode.cli.common import ignore_sighup_as_service, interruptible
 from kvnode.cli.connecting import Connect
 from kvnode.cli.finding import cluster_options, find_addresses
 from kvnode.cli.progress import REPORTER, StderrReporter
@@ -97,6 +97,7 @@ def archive(
             echo(f"{done.folder.location}: archived up to seq {done.end.seq} ({moment(done.end_ms)})")
         else:
             return_large_buffers()  # Otherwise the process grows with each hourly merge.
+            ignore_sighup_as_service()
             signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
             with suppress(KeyboardInterrupt, SystemExit):
                 Service(store, upstream, keep, LogReporter(), interval / 1000 if interval else UPLOAD_S).run()

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from kvnode import log_events
-from tests.support.cluster.harness import HANG_S, Cluster, eventually
+from tests.support.cluster.harness import HANG_S, Cluster, eventually, node_environment, program
 
 NEW_SESSION = ["setsid", "env", "--default-signal=HUP"]
 """The test runner itself may have a terminal, or ignore SIGHUP."""
@@ -81,6 +81,24 @@ def test_a_service_keeps_serving_after_sighup(one: Cluster) -> None:
     one.client("A").set("key", "value")
     assert log_events.STOPPING not in one.log_text("A")
     assert one.stop("A") == 0
+
+
+def test_an_archiver_keeps_uploading_after_sighup(one: Cluster, tmp_path: Path) -> None:
+    def archive_a_write() -> None:
+        one.client("A").incr("key")
+        seq = one.info("A")["commit_seq"]
+        eventually(lambda: archiver.poll() or one.info("A").get("archive_seq", 0) >= seq, "the write is archived")
+
+    one.start()
+    command = [*NEW_SESSION, *program("kvnode"), "archive", tmp_path / "archive", f"--node=:{one.client_ports['A']}"]
+    with subprocess.Popen(command, env=node_environment()) as archiver:
+        try:
+            archive_a_write()
+            archiver.send_signal(signal.SIGHUP)
+            archive_a_write()
+        finally:
+            archiver.terminate()
+    assert archiver.returncode == 0
 
 
 @pytest.mark.root
