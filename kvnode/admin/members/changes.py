@@ -152,7 +152,8 @@ class MemberSteps:
             self._folders.update(roster, state.down, checks.leaving(state) if len(roster.voters) > 1 else "")
         else:
             self._say(settings_to_keep(roster))
-        self._say(f"Voters: {', '.join(roster.voters)}. Update the address lists of clients and monitoring.")
+        update = f"Once {roster.learner} votes, update" if roster.learner else "Update"
+        self._say(f"Voters: {', '.join(roster.voters)}. {update} the address lists of clients and monitoring.")
         if len(roster.voters) == 2 and not roster.learner:
             self._reporter.warn("the cluster has two voters, so it stops if either fails; add a third")
 

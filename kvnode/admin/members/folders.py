@@ -112,8 +112,8 @@ class Folders:
         if dead := [config for config in own if config not in staying]:
             changed += self._set_nodes([config.me for config in staying], [config.me for config in dead])
         self._report(changed)
-        self._retire(dead, staying)  # Safety: push.sh must not copy its files, because `new` may have its server.
-        if dead:
+        if dead:  # Safety: push.sh must not copy its files, because `new` may have its server.
+            self._retire(dead, [*staying, load({}, {}, folder / _CONFIG)])
             self.say(f"Until {gone} is removed, `kvnode member remove {new.id}` cancels this and restores its folder.")
         command = self._push_command([new, *(each.me for each in staying)], [*joining, new.id])
         return start_commands(self.root, [new], command)

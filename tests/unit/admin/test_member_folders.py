@@ -177,6 +177,11 @@ def test_the_printed_rotation_keeps_newer_users_and_spreads_no_deleted_password(
     assert (steps.count("admin.password"), steps.count("sh push.sh")) == (1, 2)
 
 
+def test_the_printed_rotation_includes_the_replacement_of_a_dead_member(folders, tmp_path, capsys):
+    folders.prepare(BEFORE, D, [A, D], "B")
+    assert capsys.readouterr().out.count(f"cp {tmp_path}/operator/users.acl {tmp_path}/node-D\n") == 2
+
+
 def test_a_proxy_in_the_environment_stays():
     assert editing.with_nodes(text := "export KVCLIENT_NODES=lb:1\n", ["a:1"], ["b:1"]) == text
 

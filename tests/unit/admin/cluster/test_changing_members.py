@@ -103,7 +103,7 @@ def test_a_learner_is_removed_before_the_next_one_is_added(tools, action, reason
 
 
 def test_the_address_of_an_absent_learner_is_corrected(tools):
-    tools.run("member add D=host:4000 --no-wait")
+    assert "Once D votes, update the address lists" in tools.run("member add D=host:4000 --no-wait")
     advice = tools.refused(f"member add D=host:4000 {BRIEFLY}", code=1)
     assert "start it, or cancel with `kvnode member remove D`" in advice
     tools.run(f"{ADD} --no-wait")
