@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from kvclient.cluster.node_info import NO_INFO, NodeInfo
 from kvclient.cluster.view import ClusterView
@@ -66,7 +66,7 @@ def why_no_leader(members: Sequence[NodeInfo], *, has_leader: bool) -> list[str]
     non_voters = [node for node in non_voters if node.node in voters]
     lacks_voters = non_voters and 2 * len(non_voters) >= len(voters)
     if lacks_voters and has_data and not has_leader:
-        return [_lost_quorum(members, non_voters)]
+        return [_lost_quorum(members, non_voters, voters)]
     reasons = [node.why_no_leader for node in members if node.why_no_leader]
     followed = {node.leader for node in members if node.leader}
     busy = busy_leaders(members)
@@ -91,7 +91,7 @@ def busy_leaders(members: Sequence[NodeInfo]) -> dict[str, str]:
     }
 
 
-def _lost_quorum(members: Sequence[NodeInfo], non_voters: Sequence[NodeInfo]) -> str:
+def _lost_quorum(members: Sequence[NodeInfo], non_voters: Sequence[NodeInfo], voters: Iterable[str]) -> str:
     names = ", ".join(node.node for node in non_voters)
     if all(node.origin.startswith(f"seq {node.last_seq} ") for node in members if node.last_seq):
         return (
@@ -100,8 +100,9 @@ def _lost_quorum(members: Sequence[NodeInfo], non_voters: Sequence[NodeInfo]) ->
     their_seq = max(node.last_seq for node in non_voters)
     newer = ", ".join(f"{node.node} (last seq {node.last_seq})" for node in members if node.last_seq > their_seq)
     where = f" Newer data is on {newer}." if newer else ""
+    survivors = ",".join(sorted({node.node for node in members} & {*voters}))
     return (
         f"Quorum is lost permanently: too few voters remain without {names}.{where} Recover with "
-        "`kvnode restore --survivors IDS`, naming every member that still has its disk, or from all their data "
-        "directories, not from a backup, which lacks later writes."
+        f"`kvnode restore --survivors {survivors}`, adding any stopped member that still has its disk. You can also "
+        "restore from all their data directories, not from a backup, which lacks later writes."
     )

@@ -36,17 +36,21 @@ def find_folder(store: Store, warn: Callable[[str], None], pinned: str | None, s
     folders = [Folder(store, each, warn, system) for each in [""] * is_cluster_folder(store) + identities_in(store)]
     # Safety: The newest cluster may be an empty one that replaced the lost site, so only the operator can choose.
     if len(folders) > 1:
-        choices = "".join(f"\n  {each.location}\n    {_describe(each, pinned)}" for each in folders)
-        raise Refusal(f"{store.location} has the archives of {len(folders)} clusters. Give one of these:{choices}")
+        choices = "".join(text for _, text in sorted(_describe(each, pinned) for each in folders))
+        raise Refusal(
+            f"{store.location} has the archives of {len(folders)} clusters, oldest first. Give one of these:{choices}"
+        )
     return folders[0] if folders else None
 
 
-def _describe(folder: Folder, pinned: str | None) -> str:
+def _describe(folder: Folder, pinned: str | None) -> tuple[int, str]:
+    """Return the time of a folder's last write, and its lines in a list."""
     found = folder.catalog()
     spans = found.spans()
     whole = replace(spans[-1], first_seq=spans[0].first_seq, first_ms=spans[0].first_ms) if spans else None
     mark = "; this shell pins it as the current cluster" if pinned and folder.identity == pinned else ""
-    return f"{whole or 'nothing can be restored'}, {count(found.size(), 'byte')}{mark}"
+    about = f"{whole or 'nothing can be restored'}, {count(found.size(), 'byte')}{mark}"
+    return whole.last_ms if whole else 0, f"\n  {folder.location}\n    {about}"
 
 
 @contextmanager

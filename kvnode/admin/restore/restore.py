@@ -10,6 +10,7 @@ from pathlib import Path
 from kvnode.admin.backup.build import Summary, write_initial_checkpoint
 from kvnode.admin.backup.data_dir import DirectoryScan, NoStateError
 from kvnode.admin.backup.source import LogSource, identity_of, membership_after, users_of
+from kvnode.admin.directory_info import find_holder
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.formatting import moment
 from kvnode.admin.logged_members import why_no_voter
@@ -82,6 +83,11 @@ def new_member(config: Config) -> Identity:
         raise Refusal(
             f"the setting `join` names an existing cluster ({config.join}), but a restore creates a new one. Remove "
             "`join` from the config file, or unset KVNODE_JOIN, and list only the new cluster's members in `cluster`"
+        )
+    if (holder := find_holder(config.data / LOCK)) is not None:
+        raise Refusal(
+            f"{config.data} is in use by process {holder}. Nothing was changed. To restore a running cluster, see "
+            "`kvnode restore --help`"
         )
     with _reading(config.data):
         require_empty_directory(REAL, config.data)

@@ -92,7 +92,10 @@ def _left_out(kept: Path, place: Path, new: NewCluster) -> str:
     if writes is None:
         return ""
     command = f"kvnode recover {shlex.quote(str(kept))} --other-cluster --until-seq {writes.last_seq}"
-    return f" {writes}. Once the cluster serves, `{command}` shows and copies the missing keys. {_USERS}"
+    return (
+        f" {writes}. Once the cluster serves, `{command}` shows and copies the missing keys. If several servers print "
+        f"such a command, start with the highest seq. {_USERS}"
+    )
 
 
 def swap_back(new: NewCluster, id: str, directory: Path, revert_settings: Callable[[], None]) -> str:

@@ -140,10 +140,10 @@ def _backup_lines(report: dict[str, Any]) -> Iterator[str]:
         yield ""
         yield "This backup cannot be restored. Copy the file again or take a new backup."
         return
-    log = report["log"]
+    log, identity = report["log"], report["cluster_identity"]
     rows = {
         "file": f"intact, {count(report['bytes'], 'byte')}",
-        "cluster": report["cluster_id"],
+        "cluster": report["cluster_id"] + (f", identity {identity}" if identity else ""),
         "state": _state(report),
         "digest": report["digest"],
         "log": f"from seq {log['first_seq']} to {log['last_seq']}" if log else "not included",

@@ -290,6 +290,8 @@ def test_a_new_cluster_gets_its_own_folder_and_a_reader_must_choose(make_site, m
     for output in (site.restore(code=2), *(output_of(tool, "archive", code=2) for tool in ("verify", "inspect-log"))):
         assert f"archive/{old}\n" in output
         assert re.search(f"archive/{new.identity}\n.*the current cluster", output)
+        times = re.findall(r"(?m)^    .*(\d\d:\d\d:[\d.]+)", output)
+        assert times == [min(times), max(times)]
     assert site.restored(location=f"archive/{old}") == site.digests[seq]
     assert "folder of one cluster" in output_of("archive", f"archive/{old}", code=2)
 

@@ -57,6 +57,15 @@ def test_a_concurrent_restore_into_the_same_directory_is_refused(monkeypatch: py
     REAL.unlock(held[0])
 
 
+def test_nobody_is_advised_to_move_the_files_of_a_running_node() -> None:
+    done("backup", "A", "one")
+    held = lock(REAL, Path("A"))
+    try:
+        assert f"A is in use by process {os.getpid()}." in refused("restore", "one", *NEW, "--data", "A")
+    finally:
+        REAL.unlock(held)
+
+
 def test_a_corrupt_backup_fails_verification_and_is_not_restored() -> None:
     done("backup", "A", "one")
     whole = Path("one").read_bytes()

@@ -222,6 +222,7 @@ def test_too_many_non_voters_are_reported_as_a_permanent_loss_of_quorum() -> Non
     text = summary(overview([leaderless("A", "", 40), leaderless("B", "no vote", 0), leaderless("C", "no vote", 0)]))
     assert "Quorum is lost permanently: too few voters remain without B, C." in text
     assert "Newer data is on A (last seq 40)." in text
+    assert "`kvnode restore --survivors A,B,C`" in text
     assert "from all their data directories, not from a backup" in text
     assert "waiting" not in text
 
