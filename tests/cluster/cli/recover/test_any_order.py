@@ -95,7 +95,7 @@ def test_every_job_runs_once(client, monkeypatch, tmp_path, seed):
     assert application.finished == application.sent
 
     # A run that was interrupted after its last write keeps its marker until it is repeated, or the marker expires.
-    assert all(markers.run_of(key) and client.ttl(key) > 0 for key in client.keys())
+    assert all(markers.run_of(key) and client.ttl(key) > 0 for key in client.scan_iter())
     for machine, seq, options in interrupted:
         monkeypatch.setenv("XDG_STATE_HOME", machine)
         recover("--undo", seq, "--yes", *options)
