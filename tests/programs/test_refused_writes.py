@@ -50,11 +50,12 @@ class Library:
     recovery_s: int = size(15, 40)
     """How long to wait while no job finishes. A receipt returns its job within 10 s."""
     dropped_at_timeouts: int = 0
-    """As with Redis, each thread of huey and Sidekiq, with the scheduler, may drop its job if its writes time out."""
+    """As with Redis, each thread or process of a worker, and a scheduler, may drop its job if its writes time out."""
 
 
 LIBRARIES = [
-    Library("celery", "chained_jobs.py", "queues", recovery_s=40),  # Its worker exits, and is slow to start.
+    # Celery's worker exits, and is slow to start. Only the long pause outlasts its attempts to publish a retry.
+    Library("celery", "chained_jobs.py", "queues", recovery_s=40, dropped_at_timeouts=size(0, 0, long=2)),
     Library("rq", "chained_jobs.py", "queues", recovery_s=90),  # RQ leaves an abandoned job alone for over a minute.
     Library("huey", "chained_jobs.py", "queues", dropped_at_timeouts=3),
     Library("bullmq", "chained-bullmq.mjs"),
