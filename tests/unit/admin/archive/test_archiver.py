@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from kvnode import versions
 from kvnode.admin.archive import catalog, service
 from kvnode.admin.archive.archiver import Archiver
 from kvnode.admin.archive.stores.directory import DirectoryStore
@@ -89,8 +90,10 @@ def test_once_without_a_quorum_fails(make_site, monkeypatch):
     assert "host:3000: it has no leader" in site.archive(code=1)
 
 
-def test_a_member_that_restarts_with_another_history_is_not_archived(make_site):
-    site = make_site("ABC")
+@pytest.mark.parametrize("version", [versions.ARCHIVE_CLAIMS - 1, versions.SUPPORTED])
+def test_a_member_that_restarts_with_another_history_is_not_archived(make_site, version):
+    """The claim of a new term is a second guard, which older cluster versions lack."""
+    site = make_site("ABC", cluster_version_max=version)
     upstream, running = Upstream(site.connector(), ["host:3000"]), Archiver(site.folder(), REPORTER)
     upstream.identity()
     running.upload_run(upstream, 0)
