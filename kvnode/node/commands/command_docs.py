@@ -25,7 +25,7 @@ ROWS_MAX: Final = 512
 """Limits the reply of COMMAND INFO. It exceeds the size of the table, so only repeated names can reach it."""
 EVERY_COMMAND: Final = "O(N) for N commands"
 
-_RELEASED: Final = {
+ADDED_BY: Final = {
     "0.1.0": """APPEND CLIENT COMMAND CONFIG DBSIZE DEBUG DECR DECRBY DEL ECHO EXISTS FLUSHALL FLUSHDB GET GETDEL GETSET
     HELLO INCR INCRBY INFO KEYS MGET MSET PING QUIT RANGE READONLY READWRITE RESET ROLE SCAN SELECT SET SETNX STRLEN
     TIME TYPE UPD WAIT""",
@@ -52,7 +52,7 @@ _RELEASED: Final = {
     "0.6.0": "ACL|OLDLOGINS CONFIG|CACHEKEYS USAGE",
 }
 """The commands that each release added. A subcommand that is not listed came with its container."""
-_SINCE: Final = {name: release for release, names in _RELEASED.items() for name in names.split()}
+_SINCE: Final = {name: release for release, names in ADDED_BY.items() for name in names.split()}
 
 
 @command("COMMAND|COUNT", "session loading @connection", "Count the supported commands")

@@ -12,6 +12,7 @@ from typing import Final
 from kvnode import versions
 from kvnode.access.rules import AclError, change_rules, rules_of, with_hashed_password
 from kvnode.access.users import DEFAULT
+from kvnode.node.commands.command_docs import ADDED_BY
 from kvnode.node.commands.host import WORDS_MAX, Host
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.evaluation import Evaluation
@@ -23,7 +24,8 @@ SET: Final = b"\0ACLSETUSER"
 DELETE: Final = b"\0ACLDELUSER"
 USERS_MAX: Final = 10_000
 USER_BYTES_MAX: Final = 64 * 1024
-_NEW_RULE: Final = re.compile(rb" \(?([+-](?:usage|acl\|oldlogins|config\|cachekeys))\b")
+_NEW_COMMANDS: Final = ADDED_BY["0.6.0"].lower().encode().split()
+_NEW_RULE: Final = re.compile(rb" \(?([+-](?:%b))\b" % b"|".join(map(re.escape, _NEW_COMMANDS)))
 """A rule with a command that is unknown below `versions.ACL_NAMES`."""
 
 

@@ -144,6 +144,19 @@ def test_rollback_while_the_version_is_held(make_cluster, release, version):
     cluster.wait_until_equal()
 
 
+def test_a_member_of_0_5_0_knows_every_user_that_an_upgraded_leader_accepts(make_cluster):
+    cluster = start_release(make_cluster, "0.5.0")
+    with load(cluster, "k", clients=1, pause_ms=100) as writers:
+        replace(cluster, "A", writers)
+        writers.stop()
+    wait_until_ok(cluster)
+    tool(cluster, "transfer-leader", "A")
+    with pytest.raises(redis.ResponseError, match=r"older releases cannot read \+usage"):
+        cluster.client("A").execute_command("ACL", "SETUSER", "app", "on", ">secret", "+info", "+usage")
+    cluster.client("A").execute_command("ACL", "SETUSER", "app", "on", ">secret", "+info")
+    eventually(lambda: "app" in cluster.client("B").acl_users(), "the old member lists the user")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("rolls_back", [True, False], ids=["rollback", "version rises"])
 def test_upgrade_under_varied_load(make_cluster, tmp_path, rolls_back):
