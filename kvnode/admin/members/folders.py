@@ -113,7 +113,7 @@ class Folders:
             changed += self._set_nodes([config.me for config in staying], [config.me for config in dead])
         self._report(changed)
         if dead:  # Safety: push.sh must not copy its files, because `new` may have its server.
-            self._retire(dead, [*staying, *(config for config in self._configs().values() if config.id == new.id)])
+            self._retire(dead, [*staying, *self._configs(new.id).values()])
             self.say(f"Until {gone} is removed, `kvnode member remove {new.id}` cancels this and restores its folder.")
         command = self._push_command([new, *(each.me for each in staying)], [*joining, new.id])
         return start_commands(self.root, [new], command)
@@ -173,9 +173,9 @@ class Folders:
     def _folder(self, id: str) -> Path:
         return self.root / folder_name(id)
 
-    def _configs(self) -> dict[str, Config]:
+    def _configs(self, id: str = "*") -> dict[str, Config]:
         configs = {}
-        for file in sorted(self.root.glob(f"{folder_name('*')}/{_CONFIG}")):
+        for file in sorted(self.root.glob(f"{folder_name(id)}/{_CONFIG}")):
             try:
                 config = load({}, {}, file)
             except (ConfigError, OSError) as error:
