@@ -111,6 +111,11 @@ class Requests:
     def buffered_arguments(self) -> int:
         return 0 if self._arguments is None else len(self._arguments)
 
+    @property
+    def missing_bytes(self) -> int:
+        """The rest of the argument that is being received, by its declared length."""
+        return max(0, self._bulk_size - len(self._held))
+
     def is_inside_bulk(self, size: int) -> bool:
         """Whether the next `size` bytes all belong to the argument that is being received."""
         return len(self._held) + size <= self._bulk_size

@@ -28,6 +28,9 @@ PIECE_BYTES: Final = 64 * 1024
 FAVOR_MS: Final = 200.0
 """While memory is tight, one client at a time may finish a large request or transaction. If it has not been a piece
 ahead of the node for this long, twice as many take over, so that slow or stalled clients delay others only briefly."""
+FAVORED_SHARE: Final = 16
+"""Clients that stall together, as on one machine, also resume together. What the favorites have yet to send is thus
+limited to half of the free budget. It may always be one part in this many, so that stalled clients are soon passed."""
 BACKLOG_SHARE: Final = 16
 """Nobody is favored while the finished requests of earlier favorites hold one part in this many of the budget. Clients
 may send faster than the cluster commits, and those requests would otherwise fill the budget."""
@@ -188,8 +191,10 @@ class Intake:
         if not self._large or self._is_backlogged():
             return
         self._favored_until_ms = now_ms + FAVOR_MS
-        while self._large and len(self._favored) < self._favored_max:
+        room = max((self._memory.limit - self._memory.used) // 2, self._memory.limit // FAVORED_SHARE)
+        while self._large and len(self._favored) < self._favored_max and room > 0:
             session = self._large.popitem(last=False)[0]
+            room -= session.input.requests.missing_bytes
             self._favored.add(session)
             self._earlier_favored.add(session)
             self._ready[session] = None

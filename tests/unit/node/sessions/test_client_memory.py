@@ -158,12 +158,17 @@ def test_a_job_returns_if_its_client_is_disconnected_for_memory(cluster):
     assert cluster.client("A").ask("LLEN queue:q") == 1
 
 
-def upload_together(cluster, at, data, count, replies=1):
-    """Let `count` clients each send `data` as fast as the node reads it. Return them when they have their replies."""
+def upload_together(cluster, at, data, count, replies=1, stall_ms=0):
+    """Let `count` clients each send `data` as fast as the node reads it. Return them when they have their replies.
+
+    As soon as one must wait for memory, they all send nothing for `stall_ms`."""
     sent = {cluster.client(at): 0 for _ in range(count)}
     for _ in range(20_000):
         if all(len(client.replies) == replies or client.is_closed for client in sent):
             return list(sent)
+        if stall_ms and cluster[at].clients.intake.waiting_for_memory:
+            cluster.run(stall_ms)
+            stall_ms = 0
         for client, start in sent.items():
             if start < len(data) and client.id not in client.host._held and not client.is_closed:
                 sent[client] += 32 * KIB
@@ -192,6 +197,14 @@ def test_uploads_that_do_not_fit_together_take_turns(cluster, monkeypatch, at, f
 def test_larger_uploads_take_turns_with_the_default_forwarding_window(cluster, at):
     clients = upload_together(cluster, at, _encode([b"SET", b"k", bytes(MIB)]), 16)
     assert [client.take() for client in clients] == [[b"OK"]] * 16
+
+
+@anywhere
+@pytest.mark.parametrize("stall_ms", [500, 900, 1300])
+def test_uploads_still_take_turns_after_their_clients_have_stalled_together(cluster, monkeypatch, at, stall_ms):
+    """The node lets ever more clients go ahead while none sends anything, as during their garbage collection."""
+    monkeypatch.setattr(sender, "WINDOW_BYTES", MIB)
+    assert [client.take() for client in upload_together(cluster, at, UPLOAD, 40, stall_ms=stall_ms)] == [[b"OK"]] * 40
 
 
 @anywhere
