@@ -12,7 +12,7 @@ from tests.deferral.selection import ALL, Case, Selection, select
 from tests.support import deferred
 
 BUDGET_S = 145.0
-"""With this much CPU time on a 2.0 GHz Xeon, `make test` takes under three minutes on two of its cores."""
+"""With this much CPU time on a 2.0 GHz Xeon, `make test` takes about three minutes on two of its cores."""
 
 COVERAGE_MIN = 0.97
 
