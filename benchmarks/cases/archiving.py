@@ -14,6 +14,7 @@ from benchmarks.load import Load
 from benchmarks.results import Sample
 from benchmarks.systems.kvnode import Kvnode
 from benchmarks.systems.processes import HOST, NotReady, resident_bytes
+from kvnode.admin.archive.names import CLAIMS
 from tests.support.cluster.s3_server import BUCKET, S3Server
 
 SET_FACTOR, IDLE_FACTOR = 3, 35
@@ -59,7 +60,8 @@ def _measure_memory(bench: Bench, s3: S3Server, keys: int) -> Measured:
         with _archiver(kvnode, s3, f"s3://{BUCKET}/{folder}") as pid:
             kvnode.run(Load("set", clients=50, pipeline=16, count=keys, value_bytes=LARGE_VALUE_BYTES))
             _wait_until_archived(kvnode)
-            peak, old = resident_bytes(pid, peak=True), _objects(s3, folder)
+            peak = resident_bytes(pid, peak=True)
+        old = {each for each in _objects(s3, folder) if f"/{CLAIMS}/" not in each[0]}  # Claims are never pruned.
         kvnode.checkpoint()
         time.sleep(1)
 
