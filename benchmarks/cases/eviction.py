@@ -35,6 +35,8 @@ REQUESTS_PER_KEY = 30
 """The length of the trace, for each key that fits."""
 VALKEY_REQUESTS_PER_SECOND = 8000
 NEW_KEYS = 10**9
+RATE_KEYS_MIN = 100_000
+"""Valkey counts the clients' buffers toward its limit. It refuses SET if they fill a much smaller cache."""
 
 
 class Cache:
@@ -87,7 +89,7 @@ def measure(bench: Bench) -> Measured:
 
 
 def _rates(bench: Bench, cache: Cache, number: int) -> Measured:
-    system, keys = cache.system, bench.keys // 10
+    system, keys = cache.system, max(bench.keys // 10, RATE_KEYS_MIN)
     cache.reset()
     system.fill(keys)
     for work, choices in ("plain", keys), ("evicting", NEW_KEYS):
