@@ -262,11 +262,18 @@ def test_an_invalid_argument_is_refused_before_anything_is_written(tmp_path, arg
 @pytest.mark.timing
 @pytest.mark.parametrize("arguments", ["nodes=1", "nodes=3", "nodes=3, partitions=True"])
 def test_a_program_starts_and_closes_a_cluster_in_about_two_seconds(tmp_path, arguments):
-    def measure():
+    """Imports take most of that time. On a slow machine, the limit thus grows with the time of some standard ones."""
+
+    def measure(code):
         began = time.monotonic()
-        run_application(tmp_path, "-c", f"import kvnode; kvnode.local_cluster({arguments}).close()")
+        run_application(tmp_path, "-c", code)
         return time.monotonic() - began
 
-    seconds = sorted(measure() for _ in range(7))
-    print(f"\n{arguments}: median {statistics.median(seconds):.2f} s, from {seconds[0]:.2f} to {seconds[-1]:.2f} s")
-    assert statistics.median(seconds) < 2.5
+    programs = (
+        f"import kvnode; kvnode.local_cluster({arguments}).close()",
+        "import asyncio, email.message, http.server, logging, ssl, unittest",
+    )
+    rounds = [[measure(code) for code in programs] for _ in range(7)]
+    cluster_s, imports_s = map(statistics.median, zip(*rounds, strict=True))
+    print(f"\n{arguments}: median {cluster_s:.2f} s, beside {imports_s:.2f} s for the standard imports")
+    assert cluster_s < max(2.5, 14 * imports_s)
