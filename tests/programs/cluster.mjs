@@ -18,7 +18,11 @@ export function connectIoredis(nodes, options) {
     slotsRefreshInterval: 5000,
     redisOptions: { username, password, tls: { ca } },
     ...options,
-  }).on('error', report)
+  }).on('error', (error) => {
+    // On a busy machine, ioredis can exceed its limit of one second to connect and read the slots. It then tries again,
+    // and keeps its commands queued. A command that fails is still reported by its caller.
+    if (error.lastNodeError?.message !== 'timeout') report(error)
+  })
 }
 
 /** `received` has the last message that was sent with each command. */
