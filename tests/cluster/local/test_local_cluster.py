@@ -262,7 +262,7 @@ def test_an_invalid_argument_is_refused_before_anything_is_written(tmp_path, arg
 @pytest.mark.timing
 @pytest.mark.parametrize("arguments", ["nodes=1", "nodes=3", "nodes=3, partitions=True"])
 def test_a_program_starts_and_closes_a_cluster_in_about_two_seconds(tmp_path, arguments):
-    """Imports take most of that time. On a slow machine, the limit thus grows with the time of some standard ones."""
+    """Imports take most of that time, so on a slow machine the limit grows with that of standard library imports."""
 
     def measure(code):
         began = time.monotonic()
