@@ -16,7 +16,7 @@ from random import Random
 import click
 
 from tests.mutants.patch import read_patches
-from tests.mutants.tree import ROOT, Children
+from tests.mutants.tree import ROOT, Children, interrupt_on_signals
 
 Case = tuple[str, ...]
 """The arguments with which Python runs one case."""
@@ -129,4 +129,5 @@ def main(seed: str | None, seconds: float, list_only: bool) -> None:
 
 
 if __name__ == "__main__":
+    interrupt_on_signals()
     main()

@@ -19,7 +19,7 @@ from queue import SimpleQueue
 import click
 
 from tests.mutants.patch import Patch, PatchError, read_patches
-from tests.mutants.tree import ROOT, Children
+from tests.mutants.tree import ROOT, Children, interrupt_on_signals
 from tests.mutants.trial import SEEDS_MAX, TrialError, Verdict, check_unchanged, try_mutant
 from tests.mutants.workspace import Workspace
 
@@ -148,4 +148,5 @@ def _say(text: str) -> None:
 
 
 if __name__ == "__main__":
+    interrupt_on_signals()
     main()

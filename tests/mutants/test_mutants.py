@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import signal
+import subprocess
+import sys
 from dataclasses import replace
 from pathlib import Path
 
@@ -10,9 +14,12 @@ from click.testing import CliRunner
 
 from tests.mutants import __main__ as command
 from tests.mutants.patch import Hunk, Patch, PatchError, read_patch, read_patches, resolve_test
+from tests.mutants.tree import ROOT
 from tests.mutants.trial import FIRST_SEED, SEEDS_MAX, Verdict, seeds_to_try, try_mutant
 from tests.mutants.workspace import Workspace
 from tests.simulation.options import VARIANT_STEP
+from tests.support.cluster.harness import HANG_S, eventually
+from tests.support.processes import TAG, kill_all, tagged
 
 SOURCE = "kvnode/raft/core.py"
 LINE = "class Role(StrEnum):\n"
@@ -113,6 +120,21 @@ def test_mutant_is_caught() -> None:
     result = CliRunner().invoke(command.main, ["--seeds", "0", "ack_before_fsync"])
     assert result.exit_code == 0, result.output
     assert "1 caught, 0 survived, 0 could not be run" in result.output
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=["SIGINT", "SIGTERM"])
+def test_an_interrupted_run_leaves_no_process_and_no_copy(tmp_path: Path, number: int) -> None:
+    arguments = [sys.executable, "-m", "tests.mutants", "--jobs", "1", "--all"]
+    environment = {**os.environ, TAG: str(tmp_path), "TMPDIR": str(tmp_path)}
+    with subprocess.Popen(arguments, cwd=ROOT, env=environment) as runner:
+        try:
+            eventually(lambda: len(tagged(tmp_path)) >= 3, "the runner, its fork server and a fork are running")
+            runner.send_signal(number)
+            assert runner.wait(HANG_S) == 130
+            eventually(lambda: not tagged(tmp_path), "the children have exited")
+        finally:
+            kill_all(tmp_path)
+    assert list(tmp_path.glob("kvnode-mutant-*")) == []
 
 
 def import_source(workspace: Workspace) -> int | None:

@@ -93,6 +93,15 @@ class Children:
             _stop(child)
 
 
+def interrupt_on_signals() -> None:
+    """Raise KeyboardInterrupt on SIGINT and SIGTERM, so that a program stops its children before it exits.
+
+    The children have their own sessions, so a signal to the program's process group does not reach them.
+    """
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.default_int_handler)
+
+
 def _stop(child: subprocess.Popen[str]) -> None:
     """Stop the child's process group. The output is left unread for the caller."""
     if child.stdin is not None:
