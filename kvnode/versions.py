@@ -5,7 +5,7 @@ Safety: a feature is used only when every member supports its version (node/clus
 
 from typing import Final
 
-RELEASE: Final = "0.6.0"
+RELEASE: Final = "0.7.0"
 
 CHECKPOINTS: Final = 1
 CLOCK_READINGS: Final = 1
@@ -61,7 +61,10 @@ RECEIPT_CHECKSUMS: Final = 5
 WORKER_COUNTS: Final = 5
 WORKER_MARGIN: Final = 5
 
-SUPPORTED: Final = 5
+CACHE_POLICIES: Final = 6
+WORKER_USER: Final = 6
+
+SUPPORTED: Final = 6
 """The highest cluster version that this release supports."""
 
 
