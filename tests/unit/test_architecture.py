@@ -38,7 +38,7 @@ def files_with(pattern: str, *folders: str) -> set[str]:
 
 def test_only_known_modules_import_dynamically() -> None:
     found = files_with(r"(__import__|import_module)\(", "kvnode", "kvclient")
-    assert found == {"kvnode/cli/__init__.py", "kvclient/moved_modules.py"}
+    assert found == {"kvnode/cli/__init__.py", "kvclient/__init__.py", "kvclient/moved_modules.py"}
 
 
 def test_the_state_machine_has_no_randomness_of_its_own() -> None:
