@@ -88,3 +88,22 @@ def test_exec_does_not_report_a_change_before_it_is_committed(write: str, is_los
     cluster.heal()
     cluster.run_until(lambda: client.replies == [b"OK", b"QUEUED", None])
     assert (cluster.client("C").wait_for("GET watched") == b"old") == is_lost
+
+
+def test_a_read_whose_key_expires_during_a_transfer_does_not_crash_the_leader() -> None:
+    """The read must run again. A reply without commands would wait for the uncommitted write in its place."""
+    cluster = led_by("A")
+    client = cluster.client("A")
+    client.ask("CLIENT REPLYSEQ ON")
+    client.ask("SET key value PX 200")
+    hold_records(cluster, "A", "BC")
+    begin(cluster, "A", "SET other value")
+    assert not cluster["A"].raft.leading.request_transfer("B")  # The leader now deletes no expired key.
+    cluster.hold("B>A C>A")
+    client.send("GET key")
+    cluster.run(100)
+    cluster.release("B>A C>A")
+    cluster.run(200)
+    cluster.heal()
+    cluster.run_until(lambda: client.replies)
+    assert [reply for _, reply in client.take()] == [None]

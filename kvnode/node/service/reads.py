@@ -300,6 +300,9 @@ class Reads:
             pending.replies.append(self._encode(pending, reply, seq))
             reply_bytes += len(pending.replies[-1])
         self._keyspace.select(0)
+        if count == 0:  # The first read is for the leader, so there is no reply to hold.
+            self._sessions.run_again(pending)
+            return
         if queue is not None and count > 1:
             count, queue = count - 1, None  # The reads before it are answered first.
         if count < len(pending.commands):
