@@ -19,6 +19,7 @@ COMMITS = {
     "0.3.0": "b9d7545fa0afeefd0357f6b257519543fdcdf29f",
     "0.4.0": "2df8392926ad29a1018f667adce08cd1fdac26c2",
     "0.5.0": "fc8c8e11a9dcd7ac633f4477961e754b0118dd98",
+    "0.6.0": "8c8afb442e2b99ead4403b82d8ef5d58f3d3bdc7",
 }
 
 

@@ -2,19 +2,23 @@
 
 import json
 import shutil
+import subprocess
+from urllib.parse import urlparse
 
 import pytest
 from click.testing import CliRunner
 
 from kvnode.admin.restore.restore_file import read_header
 from kvnode.cli import main
+from kvnode.versions import SUPPORTED
 from tests.support.cluster.fixtures import started
-from tests.support.cluster.harness import ROOT, eventually
+from tests.support.cluster.harness import ROOT, eventually, free_ports, node_environment, program
 from tests.support.cluster.migration import kvclient, nodes, raw
-from tests.support.cluster.release_samples import changes_after
+from tests.support.cluster.release_samples import all_keys, changes_after, evict_all
 
 FORMATS = ROOT / "tests/formats"
 WITH_LOG = sorted([*FORMATS.glob("release-*/with-log.backup"), *FORMATS.glob("release-*/archive")])
+CACHES = sorted(str(path.relative_to(FORMATS)) for path in FORMATS.glob("release-*/caches/*"))
 
 
 @pytest.fixture(params=sorted(path.name for path in FORMATS.glob("release-*")))
@@ -44,6 +48,12 @@ def restored(make_cluster, backup, *options):
     return started(cluster)
 
 
+def on_data_directory(make_cluster, samples, contents, **options):
+    cluster = make_cluster("A", {"join": contents["cluster_id"], **options})
+    shutil.copytree(samples / "A", cluster.data("A"))
+    return started(cluster)
+
+
 def check_replies(cluster, contents):
     assert {line: repr(asker(cluster)(*line.split())) for line in contents["replies"]} == contents["replies"]
 
@@ -54,9 +64,8 @@ def test_the_tools_read_the_data_directory(samples, contents, tmp_path):
 
 
 def test_a_node_runs_on_the_data_directory_and_continues_its_cursors(samples, contents, make_cluster):
-    cluster = make_cluster("A", {"join": contents["cluster_id"]})
-    shutil.copytree(samples / "A", cluster.data("A"))
-    check_replies(started(cluster), contents)
+    cluster = on_data_directory(make_cluster, samples, contents)
+    check_replies(cluster, contents)
     assert {cursor: changes_after(asker(cluster), cursor) for cursor in contents["cursors"]} == contents["cursors"]
     asker(cluster)("SAVE")
     cluster.restart("A")
@@ -93,3 +102,59 @@ def test_a_restore_file_creates_its_cluster(samples, contents, make_cluster):
     kvnode("restore", samples / "cluster.restore", "--data", cluster.data("A").parent, "--cluster", cluster.spec)
     check_replies(started(cluster), contents)
     assert cluster.info("A")["cluster_identity"] == new.identity != contents["cluster_identity"]
+
+
+@pytest.mark.parametrize("samples", CACHES, indirect=True)
+@pytest.mark.parametrize("state", ["held", "upgraded", "restored"])
+def test_a_declared_cache_covers_the_same_keys(samples, contents, make_cluster, state):
+    version = contents["cluster_version"]
+    if state == "restored":
+        cluster = restored(make_cluster, samples / "archive")
+    else:
+        cluster = on_data_directory(make_cluster, samples, contents, cluster_version_max=version)
+        if state == "upgraded":
+            kvnode("upgrade", "finish", "--cluster", cluster.spec)
+        assert cluster.info("A")["cluster_version"] == (SUPPORTED if state == "upgraded" else version)
+    assert all_keys(asker(cluster)) == contents["keys"]
+    assert evict_all(asker(cluster)) == contents["kept"]
+
+
+@pytest.mark.parametrize("samples", [name for name in CACHES if name.endswith("named")], indirect=True)
+@pytest.mark.parametrize("is_foreign", [False, True])
+def test_the_claims_decide_whether_an_archive_continues(samples, contents, make_cluster, tmp_path, is_foreign):
+    cluster = on_data_directory(make_cluster, samples, contents, retain_bytes=0, segment_bytes=4096)
+    archive, ask = shutil.copytree(samples / "archive", tmp_path / "archive"), asker(cluster)
+    (claim,) = archive.glob("*/claims/*")
+    if is_foreign:
+        claim.rename(claim.with_name(claim.name.partition("-")[0] + "-00000000.v1.claim"))
+    ask("SET", "later", "v")
+    seq = cluster.info("A")["last_seq"]
+
+    def has_compacted():
+        ask("SET", "filler", bytes(5000))
+        ask("SAVE")
+        return cluster.info("A", "persistence")["oldest_seq"] > seq
+
+    eventually(has_compacted, "the log cannot confirm the archive")
+    result = CliRunner().invoke(main, ["archive", str(archive), "--once", "--cluster", cluster.spec])
+    assert (result.exit_code, "never archived" in result.output) == ((2, True) if is_foreign else (0, False))
+    if not is_foreign:
+        assert asker(restored(make_cluster, archive))("GET", "later") == b"v"
+
+
+@pytest.mark.parametrize("samples", sorted(it.parent.name for it in FORMATS.glob("*/branch")), indirect=True)
+def test_a_kept_branch_starts_with_its_password_and_its_cache(samples, contents, tmp_path):
+    folder, (port, peer_port) = shutil.copytree(samples / "branch", tmp_path / "staging"), free_ports(2)
+    options = ["--config", folder / "kvnode.toml", "--data", folder / "data", "--port", f"{port}/{peer_port}"]
+    command = [*program("kvnode"), "start", *options]
+    with subprocess.Popen(command, env=node_environment(), stdout=subprocess.PIPE, text=True) as node:
+        try:
+            url = urlparse(node.stdout.readline().strip())
+            ask = raw(url.hostname, port, password=(folder / "password").read_text().strip()).execute_command
+            expected = contents["replies"].copy()
+            del expected["ACL LIST"], expected["CONFIG GET maxmemory"]  # A branch has its own.
+            assert {line: repr(ask(*line.split())) for line in expected} == expected
+            assert set(all_keys(ask)) - set(evict_all(ask)) == {"0 cache:page2"}
+        finally:
+            node.terminate()
+    assert node.returncode == 0

@@ -17,7 +17,7 @@ from tests.support.cluster.varied_load import varied_load
 from tests.support.forms import size
 from tests.support.releases import release_environment
 
-RELEASES = [("0.5.0", 4), ("0.4.0", 3), ("0.3.0", 2), ("0.2.0", 1)]
+RELEASES = [("0.6.0", 5), ("0.5.0", 4), ("0.4.0", 3), ("0.3.0", 2), ("0.2.0", 1)]
 REQUESTS = size(3, 3, long=10)
 """How many requests of each kind must succeed between two steps."""
 SCRIPT = "return redis.call('INCR', 'calls')"
@@ -218,7 +218,7 @@ def check_catch_up(cluster, member, **settings):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rolls_back", [True, False], ids=["rollback", "finish"])
-@pytest.mark.parametrize(("release", "version"), RELEASES[:2])
+@pytest.mark.parametrize(("release", "version"), RELEASES[:3])
 def test_upgrade_under_pipelined_load(make_cluster, tmp_path, release, version, rolls_back):
     """Both releases lead each mixed cluster, and each catches up from two members of the other."""
     hold = {"cluster_version_max": version} if version < CLUSTER_CONFIG else {}
@@ -262,6 +262,6 @@ def test_an_older_release_does_not_start_at_the_current_version(make_cluster, re
     cluster.environments["A"] = release_environment(release)
     code, output = cluster.refused_start("A")
     assert code != 0
-    assert (f"version {SUPPORTED}" if release == "0.5.0" else "IDENTITY") in output
+    assert (f"version {SUPPORTED}" if release >= "0.5.0" else "IDENTITY") in output
     cluster.environments.clear()
     assert started(cluster).client("A").get("k") == b"v"

@@ -11,11 +11,14 @@ import shutil
 import subprocess
 import sys
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import redis
+
 from tests.support.cluster.fixtures import started
-from tests.support.cluster.harness import ROOT, Cluster
+from tests.support.cluster.harness import ROOT, Cluster, eventually
 from tests.support.cluster.migration import raw
 from tests.support.releases import release_environment
 
@@ -48,6 +51,8 @@ WRITES = [
     "ACL SETUSER user@ on >password@ ~hash* &news +hget '(%R~string* +get)'",
     "ACL DELUSER former1",
     "ACL SETUSER former@ off",
+    "ACL SETUSER watcher@ off +usage +acl|oldlogins +config|cachekeys",
+    "MSET cache:page@ v cache:lock@ v",
 ]
 """These run before and after the checkpoint, with 1 and 2 in place of @."""
 READS = [
@@ -67,7 +72,28 @@ READS = [
     "CONFIG GET maxmemory",
     "CONFIG GET timeout",
     "CONFIG GET redeliver_extra_keys",
+    "CONFIG GET cache_databases",
+    "CONFIG GET cache_keys",
+    "CONFIG GET cache_exempt_keys",
+    "MGET cache:page1 cache:lock1 cache:page2 cache:lock2 cache:evicted",
 ]
+CACHES = {
+    "named": ["cache_databases", 15, "cache_keys", "cache:*", "cache_exempt_keys", "*:lock*"],
+    "allkeys-lru": ["maxmemory_policy", "allkeys-lru", "cache_exempt_keys", "*:lock*"],
+    "volatile-ttl": ["maxmemory_policy", "volatile-ttl"],
+}
+"""Each declaration gets a data directory and an archive of its own. The main samples have the first one."""
+CACHE_WRITES = [
+    "SET cache:page v",
+    "SET cache:timed v PXAT 4102444800000",
+    "SET cache:lock v PXAT 4102444800000",
+    "SADD cache:tags page",
+    "SET order v",
+    "SET login v PXAT 4102444800000",
+    "HSET index f v",
+    "PEXPIREAT index 4102444800001",
+]
+CACHE_DATABASES = (0, 15)
 
 
 def changes_after(ask, cursor):
@@ -78,11 +104,60 @@ def changes_after(ask, cursor):
     return found
 
 
-def write_samples(cluster, version, target):
-    environment = release_environment(version)
+def evict_all(ask):
+    """Lower `maxmemory` until the whole cache is evicted. Return the keys that stay, as "DATABASE KEY"."""
 
-    def tool(*words):
-        return subprocess.check_output([sys.executable, "-m", *words], env=environment, text=True)
+    def is_full():
+        try:
+            ask("SET", "missing", "v", "XX")
+        except redis.OutOfMemoryError:
+            return True
+
+    ask("CONFIG", "CLUSTERSET", "maxmemory", 1)
+    eventually(is_full, "no cache key is left")
+    ask("CONFIG", "CLUSTERSET", "maxmemory", "1GiB")
+    return all_keys(ask)
+
+
+def all_keys(ask):
+    keys = []
+    for number in reversed(CACHE_DATABASES):
+        ask("SELECT", number)
+        keys += [f"{number} {key.decode()}" for key in ask("KEYS", "*")]
+    return sorted(keys)
+
+
+def run_tool(version, *words):
+    return subprocess.check_output([sys.executable, "-m", *words], env=release_environment(version), text=True)
+
+
+def copy_data(source, target):
+    shutil.copytree(source, target, ignore=shutil.ignore_patterns("lock", "reserve", "server.log"))
+
+
+def write_cache_samples(cluster, version, target, declaration):
+    def fill():
+        for number in reversed(CACHE_DATABASES):
+            ask("SELECT", number)
+            for line in CACHE_WRITES:
+                ask(*line.split())
+
+    cluster.environments["A"] = release_environment(version)
+    ask = raw(*started(cluster).address("A")).execute_command
+    ask("CONFIG", "CLUSTERSET", *declaration)
+    fill()
+    evict_all(ask)
+    fill()
+    target.mkdir(parents=True)
+    run_tool(version, "kvnode", "archive", target / "archive", "--once", "--cluster", cluster.spec)
+    copy_data(cluster.data("A"), target / "A")
+    contents = {name: cluster.info("A")[name] for name in ("cluster_id", "cluster_version")}
+    contents |= {"keys": all_keys(ask), "kept": evict_all(ask)}
+    (target / "contents.json").write_text(json.dumps(contents, indent=1) + "\n")
+
+
+def write_samples(cluster, version, target):
+    environment, tool = release_environment(version), partial(run_tool, version)
 
     def write(number, ask):
         for line in WRITES:
@@ -94,13 +169,15 @@ def write_samples(cluster, version, target):
     write(1, raw(*cluster.address("B")).execute_command)  # The log also has the replies to a follower's writes.
     cluster.remove_member("B")
     ask = raw(*cluster.address("A")).execute_command
-    ask("CONFIG", "CLUSTERSET", "maxmemory", "1GiB", "timeout", 1000)
+    ask("CONFIG", "CLUSTERSET", "maxmemory", "1GiB", "timeout", 1000, *CACHES["named"])
     ask("MEMBER", "REPLACE", "A", cluster.reserve("C"))  # C never starts, so the checkpoint has an open replacement.
     ask("SAVE")
     ask("MEMBER", "REMOVE", "C")
     ask("CONFIG", "CLUSTERSET", "redeliver_extra_keys", "jobs:*")
     ask("CONFIG", "CLUSTERUNSET", "timeout")
     cursors = [ask("CHANGES", "$")[0], ask("CHANGES", 0, "COUNT", 3)[0]]
+    ask("SET", "cache:evicted", "v")
+    evict_all(ask)
     write(2, ask)
     contents = {
         "cluster_id": cluster.info("A")["cluster_id"],
@@ -110,7 +187,7 @@ def write_samples(cluster, version, target):
         "dumps": {key.decode(): ask("DUMP", key).hex() for key in ask("KEYS", "*1")},
         "function_dump": ask("FUNCTION", "DUMP").hex(),
     }
-    shutil.copytree(cluster.data("A"), target / "A", ignore=shutil.ignore_patterns("lock", "reserve"))
+    copy_data(cluster.data("A"), target / "A")
     lines = tool("kvnode", "inspect-log", target / "A", "--json").splitlines()
     contents["short_entries"] = [line for line in lines if len(line) < 1000]
     tool("kvnode", "backup", target / "state.backup", "--cluster", cluster.spec)
@@ -126,11 +203,19 @@ def write_samples(cluster, version, target):
         shutil.copytree(target / "A", Path(data, "A"))
         tool("kvnode", "restore", target / "state.backup", "--data", data, "--cluster", cluster.spec)
         shutil.copy(Path(data, "cluster.restore"), target)
+        tool("kvnode", "branch", target / "state.backup", "--data", Path(data, "branch"), "--", shutil.which("true"))
+        copy_data(Path(data, "branch"), target / "branch")
 
 
 def main(version):
-    with TemporaryDirectory() as scratch, closing(Cluster(Path(scratch), "A", {"segment_bytes": 4096})) as cluster:
-        write_samples(cluster, version, ROOT / "tests/formats" / f"release-{version}")
+    def write(samples, *arguments):
+        with TemporaryDirectory() as scratch, closing(Cluster(Path(scratch), "A", {"segment_bytes": 4096})) as cluster:
+            samples(cluster, version, *arguments)
+
+    target = ROOT / "tests/formats" / f"release-{version}"
+    write(write_samples, target)
+    for name, declaration in CACHES.items():
+        write(write_cache_samples, target / "caches" / name, declaration)
 
 
 if __name__ == "__main__":
