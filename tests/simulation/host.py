@@ -505,10 +505,10 @@ class Host(Machine):
         self._schedule_read()
 
     def _run_checkpoint_job(self, life: int, job: Any) -> None:
-        """Run a job of the checkpoint process, which exits with the node."""
+        """Run a job of the checkpoint process. Until the faults stop, the node may crash in the middle of it."""
         if self.life != life or not self.is_up:
             return
-        if self.random.random() < 0.1:
+        if self.random.random() < 0.1 and self.world.is_faulty:
             self.disk.stop_at = len(self.disk.calls) + self.random.randint(0, 12)
             with suppress(PowerFailure):
                 job.perform(self.log)

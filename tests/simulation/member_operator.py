@@ -261,13 +261,13 @@ class Operator:
     def _update_useless_lists(self) -> None:
         """A node that has lost its identity cannot recognize its cluster if it lists no running member.
 
-        Follow the advice that it gives."""
+        Follow the advice that it gives. If no member has the identity, restarts would only prevent an election."""
         members = [host for host in self.hosts if host.id in self._members.committed.ids]
         links = {
             host.id: host.node.peers.links if host.node else host.machine and host.machine._links for host in members
         }
         informed = {id for id, each in links.items() if not each or each.compatibility.identity}
-        for host in members:
+        for host in members if informed else ():
             if host.id not in informed and links[host.id].unlisted and informed.isdisjoint(host.dialed_ids):
                 self.world.count("member lists corrected")
                 self.configure(host)

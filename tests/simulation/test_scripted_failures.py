@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from types import SimpleNamespace
+
 import pytest
 
+from tests.simulation.client_connection import ClientConnection
+from tests.simulation.options import draw
+from tests.simulation.run import Simulation
 from tests.support.node.members import begin, hold_records
 from tests.support.small_cluster import Cluster, led_by
 
@@ -107,3 +113,18 @@ def test_a_read_whose_key_expires_during_a_transfer_does_not_crash_the_leader() 
     cluster.heal()
     cluster.run_until(lambda: client.replies)
     assert [reply for _, reply in client.take()] == [None]
+
+
+def test_no_checkpoint_crashes_a_node_once_the_faults_have_stopped() -> None:
+    """The final checks expect every node to run."""
+    simulation = Simulation(replace(draw(7, changes=False), members=1), [])
+    world, (host,) = simulation.world, simulation.hosts
+    client = SimpleNamespace(id="client", on_data=lambda *_: None, on_closed=lambda *_: None)
+    world.is_faulty = False
+    with simulation.options.applied():
+        host.start()
+        for _ in range(50):
+            world.run_until(world.now_ms + 1000)
+            ClientConnection(client, host).send(["INCR", "count"], ["SAVE"])
+    assert host.life == 1
+    assert world.counts["checkpoints"] >= 40
