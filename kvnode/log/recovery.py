@@ -25,7 +25,8 @@ The result depends on what was found:
 
 A single corrupt copy of the hard state is restored from the other copy, and temporary files are deleted. A single-node
 cluster has no peer to repair from. It recreates a corrupt `ballot` file, because it cannot have voted for another node,
-and refuses to start after any other corruption.
+and refuses to start after any other corruption. If the `identity` file is lost, a change of members in the log shows
+that a sole founder is no longer alone.
 
 Safety: gaps are reported before anything is fixed, and filling a gap changes nothing else. After an interrupted
 startup, the next one therefore finds the same corruption or less.
@@ -40,14 +41,15 @@ from __future__ import annotations
 import errno
 from array import array
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from itertools import chain, takewhile
 from pathlib import Path
 from typing import Final, Literal
 
 from kvnode.log import hard_state as hard_states
 from kvnode.log import identity as identities
 from kvnode.log import mark as marks
-from kvnode.log.checkpoint import Checkpoint
+from kvnode.log.checkpoint import PREAMBLE, Checkpoint, StoredState
 from kvnode.log.damage import Damage
 from kvnode.log.directory import identify, locking, owners, remove_temporary, sync_and_evict_directory
 from kvnode.log.discard import Cut, discarded
@@ -57,15 +59,17 @@ from kvnode.log.hard_state import HardState, encode_hard_state
 from kvnode.log.identity import Identity, encode_identity, refuse_foreign
 from kvnode.log.installing import install_received
 from kvnode.log.mark import BEGINNING, RecordEnd, encode_mark
-from kvnode.log.record import Record, encode_header
+from kvnode.log.record import BadRecord, Record, encode_header
 from kvnode.log.repair.demote import revoke_vote, save_mark, truncate_log
 from kvnode.log.repair.layout import resolve
 from kvnode.log.repair.origin import BeginState, find_origin
+from kvnode.log.repair.runs import read_records
 from kvnode.log.repair.survey import MetadataFiles, Outcome, Survey, build_survey, read_segments
 from kvnode.log.reserve import Reserve
 from kvnode.log.retention import RestorePoint, restore_points
 from kvnode.log.segment import Segment, header_after, segment_name
 from kvnode.log.wal import LogOptions, WriteAheadLog
+from kvnode.membership import VERB as MEMBERS
 
 NO_ROOM: Final = {errno.ENOSPC, errno.EDQUOT}
 REPAIR_ADVICE: Final = (
@@ -183,6 +187,8 @@ class _Opening:
         segments = read_segments(files, directory, whose, origin, progress, on_record=on_record)
         found = build_survey(notes, origin, segments)
         self._confirm_corruption(found)
+        if found.identity is None and wanted.is_alone and _has_changed_members(files, found):
+            self.wanted = replace(wanted, has_joined=True)
         self._refuse(found)
         identity, hard_state, cut = self._apply_fixes_using_reserve(found, notes)
         self.findings += [f"{damage} Skipped this corrupt checkpoint." for damage in origin.findings]
@@ -262,15 +268,18 @@ class _Opening:
         """Raise LogError if the directory has a problem that cannot be fixed locally."""
         if not found.layout.kept:
             self._refuse_foreign_log()
+        advice = SINGLE_NODE_ADVICE
+        if found.identity is None:  # Its changes of members may be corrupt too.
+            advice += f" Only if the cluster has gained members, start the node with --join {self.wanted.cluster_id}."
         match found.outcome(is_alone=self.wanted.is_alone):
             case Outcome.HEALS:
                 gaps = tuple(found.gaps)
                 raise DamageError(gaps[0], more=len(gaps) - 1, gaps=gaps, advice=REPAIR_ADVICE)
             case Outcome.REFUSES if found.gaps:
-                raise DamageError(found.gaps[0], more=len(found.gaps) - 1, advice=SINGLE_NODE_ADVICE)
+                raise DamageError(found.gaps[0], more=len(found.gaps) - 1, advice=advice)
             case Outcome.REFUSES:
                 first = next(each for each in found.forgotten if each.check != hard_states.NAME)
-                raise DamageError(first, advice=SINGLE_NODE_ADVICE)
+                raise DamageError(first, advice=advice)
 
     def _refuse_foreign_log(self) -> None:
         """Raise ForeignLogError if every readable segment header belongs to another node.
@@ -352,6 +361,18 @@ class _Opening:
         if cut is not None:
             self.findings.append(str(cut))
         return cut
+
+
+def _has_changed_members(files: Files, found: Survey) -> bool:
+    """Whether the checkpoint or any valid record, even after a gap, has a change of members."""
+    checkpoint = found.origin.checkpoint
+    stored = chain.from_iterable(StoredState(files, checkpoint.path).blocks() if checkpoint else ())
+    preamble = takewhile(lambda entry: entry[0] in PREAMBLE, stored)
+    logged = (record.entries[0] for record in read_records(files, found.layout.kept))
+    try:
+        return any(entry[0] == MEMBERS for entry in chain(preamble, logged))
+    except BadRecord:  # The disk no longer returns what it has just returned.
+        return False
 
 
 def _joined(kind: Literal["Q", "I"], columns: Sequence[array[int]]) -> array[int]:

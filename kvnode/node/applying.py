@@ -151,6 +151,12 @@ class Applier:
         found = [self.keyspace.membership, *[record.membership() for record in self._records]]
         return [membership for membership in found if membership is not None]
 
+    def logged_identity(self) -> str:
+        """Return the first cluster identity in the log, even if it is not applied yet, or ""."""
+        firsts = (record.entries[0] for record in self._records)
+        identities = (str(entry[1], "ascii", "replace") for entry in firsts if entry[0] == "IDENTITY")
+        return self.keyspace.identity or next(identities, "")
+
     def truncate_suffix(self, after_seq: int) -> None:
         invariant(after_seq >= self.applied_seq, f"cannot truncate to seq {after_seq}: {self.applied_seq} is applied")
         while self._records and self._records[-1].last_seq > after_seq:

@@ -141,6 +141,11 @@ class Host(Machine):
             self._fail(error)
             return
         except LogError as error:
+            if isinstance(error, DamageError) and "--join" in str(error):
+                self.world.count("founders told to join")  # The operator follows the error's advice.
+                self.join = self.cluster_id
+                self.world.after(self.random.choice(RESTART_DELAYS_MS), self.start)
+                return
             if isinstance(error, DamageError) and error.damage.path.name == "identity":
                 self.world.count("directories moved away")  # The operator follows the error's advice.
                 self.wipe()

@@ -138,6 +138,7 @@ class Machine:
                 raise
             from kvnode.log.repair.damaged import DamagedLog
 
+            owner["has_joined"] |= len(owner["members"]) == 1  # as in runtime/disk/opening.py
             self.log = DamagedLog.open(self.directory, **owner, files=self.disk)
             identity = replace(self.log.identity, has_joined=owner["has_joined"])
             self.machine = RepairMode(config, identity, tuple(self.log.gaps), Incidents(), random, now_ms)

@@ -11,7 +11,6 @@ were copied. The copy itself does not show whether that happened.
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -30,12 +29,11 @@ from kvnode.log.damage import entries
 from kvnode.log.errors import LogError
 from kvnode.log.files import Files, read_piece
 from kvnode.log.mark import BEGINNING, RecordEnd
-from kvnode.log.record import SEQ_MAX, BadRecord, Record, decode
+from kvnode.log.record import SEQ_MAX, BadRecord, decode
 from kvnode.log.repair.origin import Origin
-from kvnode.log.repair.runs import Link, Run, SegmentRuns
+from kvnode.log.repair.runs import Link, Run, SegmentRuns, read_records
 from kvnode.log.repair.survey import MetadataFiles, Survey, build_survey, read_segments
 from kvnode.log.segment import segment_name
-from kvnode.log.window import Window
 from kvnode.membership import VERB, Membership
 
 Progress = Callable[[int, int], None]
@@ -121,7 +119,7 @@ def scan_directory(
             sum(run.end - run.start for run in runs) + (origin.checkpoint.size if origin.checkpoint else 0),
             has_log=True,
             state=None if origin.checkpoint is None else StoredState(files, origin.checkpoint.path),
-            records=IndexedRecords(lambda seq: _records(files, runs, seq)),
+            records=IndexedRecords(lambda seq: read_records(files, runs, seq)),
         ),
         _why(found, end),
         max(end.seq, found.last_seq, found.layout.commit_seq, notes.mark.seq if notes.mark else 0),
@@ -141,7 +139,7 @@ def read_membership(files: Files, found: Survey, runs: Sequence[Run]) -> Members
     """
     checkpoint = found.origin.checkpoint
     state = None if checkpoint is None else StoredState(files, checkpoint.path)
-    records = _records(files, [run for run in runs if _contains(files, run, VERB.encode())])
+    records = read_records(files, [run for run in runs if _contains(files, run, VERB.encode())])
     return membership_after(state, records) or Membership(found.identity.members if found.identity else ())
 
 
@@ -205,21 +203,3 @@ def _why(found: Survey, end: RecordEnd) -> str:
             return f"{entries(gap.first_seq, gap.last_seq)} cannot be read ({gap.path.name}: {gap.reason})"
     is_well = found.tail is None or found.torn is not None or not found.segments  # A lone checkpoint is valid too.
     return "" if is_well or found.tail is None else found.tail.reason
-
-
-def _records(files: Files, runs: Sequence[Run], after_seq: int = 0) -> Iterator[Record]:
-    for run in runs:
-        skipped = bisect_right(run.last_seqs, after_seq)
-        fd = files.open_read(run.path)
-        try:
-            window, offset, checksum = Window(files, fd, run.end), run.start, run.prev_checksum
-            if skipped:
-                offset, checksum = run.ends[skipped - 1], run.checksums[skipped - 1]
-            while offset < run.end:
-                record = window.record_at(offset)
-                yield record
-                offset, checksum = offset + record.size, record.checksum
-            if checksum != run.last_checksum:
-                raise BadRecord(f"{run.path} changed while it was being read")
-        finally:
-            files.close(fd)

@@ -10,8 +10,8 @@ Normal recovery uses the same code. Records are passed to a callback as they are
 from __future__ import annotations
 
 from array import array
-from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from itertools import chain
@@ -299,3 +299,22 @@ def _begin_run(found: SegmentRuns, record: Record, offset: int) -> Run:
     run = Run(found.path, record.first_seq, offset, offset, record.prev_checksum, record.term, has_header=False)
     found.runs.append(run)
     return run
+
+
+def read_records(files: Files, runs: Sequence[Run], after_seq: int = 0) -> Iterator[Record]:
+    """Yield the records of `runs` that end after a seq. Raises BadRecord or OSError."""
+    for run in runs:
+        skipped = bisect_right(run.last_seqs, after_seq)
+        fd = files.open_read(run.path)
+        try:
+            window, offset, checksum = Window(files, fd, run.end), run.start, run.prev_checksum
+            if skipped:
+                offset, checksum = run.ends[skipped - 1], run.checksums[skipped - 1]
+            while offset < run.end:
+                record = window.record_at(offset)
+                yield record
+                offset, checksum = offset + record.size, record.checksum
+            if checksum != run.last_checksum:
+                raise BadRecord(f"{run.path} changed while it was being read")
+        finally:
+            files.close(fd)

@@ -29,6 +29,11 @@ class Cluster:
         self._config, self._turn, self._peers = config, turn, peers
         self._has_joined = recovered.identity.has_joined
         self._reported = node.raft.memberships[0]
+        is_sole_founder = node.raft.may_vote and not node.raft.membership.seq and not node.raft.peers
+        if is_sole_founder and not recovered.identity.cluster_identity:
+            # Safety: a sole founder's whole log is committed. It may have told a learner the identity before it could
+            # save it, and would take that learner for a member of an earlier cluster (split_guard.py).
+            self.admission.adopt_identity(node.applier.logged_identity())
         if node.raft.peers and not config.peers and not config.join:
             turn.log_event("warning", log_events.JOIN_MISSING, join=peers.links.cluster_id)
 

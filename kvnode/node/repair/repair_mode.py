@@ -114,6 +114,7 @@ class RepairMode:
         callbacks = self._link_opened, self._take_message, self._link_lost, lambda: None
         succession = Succession(owner, turn, commit_seq=lambda: 0)
         self._links = Links(config, owner.cluster_id, compatibility, succession, turn, *callbacks, REFUSALS)
+        self._links.has_vote = owner.may_vote  # Without its identity, it accepts trusted members that it does not list.
         self.contacts = self._links.contacts
         self._fetcher = RecordFetcher(self, turn, self._links, random.getrandbits(48))
         self._checkpoint_receiver = CheckpointReceiver(turn, self._links, random.getrandbits(48))

@@ -80,8 +80,10 @@ async def open_machine(
         try:
             return await _open_node(config, process, about, logger)
         except DamageError as damage:
-            if not damage.gaps or owner.is_alone:
+            if not damage.gaps:
                 raise
+        if owner.is_alone:  # Recovery reports a sole founder's gaps only if its log shows that it has joined.
+            PROGRESS.has_joined = about["has_joined"] = True
         return await _open_in_repair_mode(config, process.incidents, about, logger)
     except DiskError:
         raise

@@ -5,6 +5,8 @@ import shutil
 import pytest
 import redis
 
+from kvnode.log.segment import segment_name
+from kvnode.log_events import REPAIR_STARTED
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import Cluster, program
 from tests.support.cluster.restoring import kvnode, kvnode_output
@@ -83,6 +85,18 @@ def test_founder_with_its_first_files_rejoins_or_stops(tmp_path, clusters):
     assert "belongs to an earlier cluster" in cluster.output("A").read_text()
     assert "stray" in kvnode_output("inspect-log", cluster.data("A"))
     cluster.check_rejoins_empty()
+
+
+def test_founder_with_its_first_settings_repairs_a_corrupt_identity_and_log(tmp_path, clusters):
+    clusters.append(cluster := Grown(tmp_path))
+    cluster.grow()
+    (cluster.data("A") / "identity").write_bytes(b"corrupt")
+    segment = cluster.data("A") / segment_name(1)
+    segment.write_bytes(segment.read_bytes().replace(b"old", b"odd"))
+    cluster.start("A")
+    cluster.wait_until_all_vote()
+    assert REPAIR_STARTED in cluster.log_text("A")
+    assert cluster.admin("A").get("key") == b"new"
 
 
 def test_unnamed_founder_on_its_first_disk_waits_for_the_members_in_its_settings(make_cluster, tmp_path):

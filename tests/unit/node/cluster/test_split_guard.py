@@ -8,11 +8,12 @@ from kvnode.admin.backup.build import write_initial_checkpoint
 from kvnode.admin.backup.data_dir import scan_directory
 from kvnode.admin.restore.bootstrap import create_member
 from kvnode.config.members import generate_name
+from kvnode.log.errors import DamageError
 from kvnode.log.identity import Identity
 from kvnode.node.cluster.split_guard import LISTEN_MS
 from tests.support.log.memory_disk import MemoryDisk
 from tests.support.node.forged_records import forged
-from tests.support.node.members import between, handshake, restart, voters
+from tests.support.node.members import begin, between, handshake, restart, voters
 from tests.support.small_cluster import DIRECTORY, Cluster, led_by
 
 NAME = generate_name()
@@ -344,3 +345,62 @@ def test_second_cluster_cannot_stop_the_grown_one():
     cluster.start("A")
     handshake(cluster, "D", at="C", identity=OTHER_IDENTITY)
     assert cluster.hosts["C"].node
+
+
+# A sole founder without its identity
+
+
+def test_founder_that_crashes_before_it_saves_the_cluster_identity_does_not_stop_for_its_learner():
+    cluster = Cluster("A", down="A", cluster_name=NAME)
+    cluster.start("A")
+    cluster.stop_disk("A")
+    while not cluster["A"].compatibility.identity:
+        cluster.hosts["A"].run_disk_ops(1)
+        cluster.run(10)
+    begin(cluster, "A", f"MEMBER ADD {cluster.member('B')}")
+    cluster.start_joiner("B")
+    cluster.run_until(lambda: cluster["B"].compatibility.identity)
+    restart(cluster, "A")
+    cluster.run(2 * LISTEN_MS)
+    assert cluster.hosts["A"].why_stopped == ""
+    assert cluster.ask_to_add("B") == b"OK"
+    cluster.run_until(lambda: voters(cluster, "A") == "AB")
+
+
+def lose_identity(cluster, id):
+    file = cluster.hosts[id].disk.file(DIRECTORY / "identity")
+    file.data[-1] ^= 1
+    file.sync()
+
+
+@pytest.mark.parametrize("corrupt_seq", [None, 1, 2, 3])
+def test_founder_with_a_corrupt_identity_learns_from_its_log_that_it_is_not_alone(corrupt_seq):
+    cluster, _ = grown("A", "BC")
+    if corrupt_seq:
+        cluster.hosts["A"].corrupt(corrupt_seq)
+    lose_identity(cluster, "A")
+    cluster.start("A")
+    cluster.run(60_000)  # It waits for the members that it cannot dial.
+    cluster.heal()
+    cluster.run_until(lambda: cluster.hosts["A"].node)
+    check_rejoins(cluster, "A")
+
+
+def test_founder_with_a_corrupt_identity_learns_from_its_checkpoint_that_it_is_not_alone():
+    cluster = led_by("A", "A", cluster_name=NAME)
+    for id in "BC":
+        cluster.add_member(id)
+    assert cluster.client("A").wait_for("SAVE") == b"OK"
+    cluster.client("A").wait_for("SET k v")
+    cluster.crash("A")
+    lose_identity(cluster, "A")
+    restart(cluster, "A", join="")
+    check_rejoins(cluster, "A")
+
+
+def test_node_with_a_corrupt_identity_and_no_change_in_its_log_refuses_to_start_and_names_join():
+    cluster = led_by("A", "A")
+    cluster.crash("A")
+    lose_identity(cluster, "A")
+    with pytest.raises(DamageError, match=f"single-node cluster.*--join {cluster.cluster_id}"):
+        cluster.start("A")
