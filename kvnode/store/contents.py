@@ -95,7 +95,7 @@ class Contents:
     def select(self, number: int) -> None:
         if number != self.number:
             self.db = self.database(number)
-            self.number = self.watches.number = number
+            self.number = number
 
     def database(self, number: int) -> Database:
         """Return a database, which is created on its first use. A flush replaces it."""
@@ -263,7 +263,7 @@ class Contents:
         self.created_bytes += DATABASE_BYTES * (len(self.databases) - len(kept))
         for number, key in list(self.watches.of):
             if number not in kept and self.lookup_in(number, key) is not None:
-                self._mark_watches(number, key)
+                self.mark_watches(number, key)
         self._record(self, "databases", self.databases)
         self._set_databases(kept)
 
@@ -316,11 +316,11 @@ class Contents:
         if batch is not None:
             batch.changed.add(key)
             if self.watches.of:
-                self._mark_watches(self.number, key)
+                self.mark_watches(self.number, key)
         if self.db.snapshots:
             self.db.save(key)
 
-    def _mark_watches(self, number: int, key: bytes) -> None:
+    def mark_watches(self, number: int, key: bytes) -> None:
         watching = self.watches.of.get((number, key))
         if watching is not None:
             self._record(self.watches, (number, key), watching)

@@ -21,6 +21,7 @@ from kvnode.store.memory_limit import MemoryLimit
 from kvnode.store.nested_calls import NestedCalls
 from kvnode.store.script_sources import RecentScripts
 from kvnode.store.view import View
+from kvnode.store.watches import Place
 
 UNDO_SLICE: Final = 2_000  # steps
 UNDO_STRIDE: Final = 32
@@ -32,8 +33,9 @@ PADDING_SHIFT: Final = 4
 """Padding counts toward the size of a batch at 1/16, so that a transaction can still create several large bitmaps."""
 
 Run = Callable[["Evaluation", list[bytes], bool, bool], Any]
-Savepoint = tuple[int, int, int, int, int]
-"""A position in the open batch: its numbers of journal items and effects, `bytes`, `event_bytes`, `function_calls`."""
+Savepoint = tuple[int, int, int, int, int, int]
+"""A position in the open batch: its numbers of journal items and effects, `bytes`, `event_bytes`, `function_calls`, and
+the number of touched keys."""
 
 
 class TakesLong(CommandAborted):
@@ -75,6 +77,7 @@ class Evaluation(View):
         """The scripts of the connection whose command is running."""
         self.function_calls = 0
         """The number of FCALLs since the libraries' Lua variables were last reset."""
+        self._touched: dict[Place, None] = {}  # by the running command, in order
         self._undoing: list[Batch] = []  # oldest first
 
     def __repr__(self) -> str:
@@ -167,6 +170,11 @@ class Evaluation(View):
         self.apply(("DEL", key))
         self.notify(events.GENERIC, b"del", key)
 
+    def touch(self, key: bytes) -> None:
+        """Abort the watchers of a key that is written without an effect, unless the command is rolled back."""
+        if self.watches.of and (self.keyspace.number, key) in self.watches.of:
+            self._touched[self.keyspace.number, key] = None
+
     def add_padding(self, size: int) -> None:
         """Account for the zeros that the last effect added to a string."""
         self.bytes += size >> PADDING_SHIFT
@@ -217,9 +225,20 @@ class Evaluation(View):
         """Combine a command's effects, from number `first` on, into one entry. Return whether there were any."""
         effects = self.effects
         count = len(effects) - first
+        if self._touched:
+            self._mark_touched(has_entry=count > 0)
         if count > 1:
             effects[first:] = [("TX", effects[first:])]
         return count > 0
+
+    def _mark_touched(self, *, has_entry: bool) -> None:
+        """A command without an entry may be answered before the open batch is logged, so its marks are not undone."""
+        for number, key in self._touched:
+            if has_entry:
+                self.keyspace.mark_watches(number, key)
+            else:
+                self.watches.changed_in(number, key)
+        self._touched.clear()
 
     # Keyspace notifications
 
@@ -270,14 +289,16 @@ class Evaluation(View):
     def savepoint(self) -> Savepoint:
         batch = self.journal.open
         position = 0 if batch is None else len(batch.steps)
-        return position, len(self.effects), self.bytes, self.event_bytes, self.function_calls
+        return position, len(self.effects), self.bytes, self.event_bytes, self.function_calls, len(self._touched)
 
     def roll_back_to(self, savepoint: Savepoint) -> None:
         """Undo everything since a savepoint of the open batch, without yielding."""
-        position, effects, self.bytes, self.event_bytes, function_calls = savepoint
+        position, effects, self.bytes, self.event_bytes, function_calls, touched = savepoint
         self._reset_libraries_since(function_calls)
         if self.bytes < self._dropped_at:
             self._dropped_at = 0
+        while len(self._touched) > touched:
+            self._touched.popitem()
         batch = self.journal.open
         while batch is not None and len(batch.steps) > position:
             self.keyspace.undo(batch.steps, max(position, len(batch.steps) - STEP * UNDO_STRIDE))
@@ -313,6 +334,7 @@ class Evaluation(View):
         self.is_partial = False
         if logged:
             self.watches.clear()
+        self._touched.clear()
         self.undo_some(UNDO_SLICE)
 
     @property

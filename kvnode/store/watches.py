@@ -29,12 +29,9 @@ class Watch:
 
 
 class Watches:
-    """All watches by name. `of` maps a key to the watches that have not yet seen it change.
-
-    `number` is that of the selected database, which `Contents` keeps current."""
+    """All watches by name. `of` maps a key to the watches that have not yet seen it change."""
 
     def __init__(self) -> None:
-        self.number = 0
         self.of: dict[Place, set[Watch]] = {}
         self._by_name: OrderedDict[bytes, Watch] = OrderedDict()
         self._count = self.memory = 0
@@ -75,10 +72,6 @@ class Watches:
                     del self.of[key]
         self._count -= len(watch.keys)
         return not watch.changes
-
-    def changed(self, key: bytes) -> None:
-        if self.of:
-            self.changed_in(self.number, key)
 
     def changed_in(self, number: int, key: bytes) -> None:
         for watch in self.of.pop((number, key), ()):

@@ -44,7 +44,7 @@ def set_expiry(store: Evaluation, key: bytes, expires_ms: int) -> None:
         store.require_version_1()
         store.apply(("EXPIREAT", key, expires_ms))
     else:
-        store.watches.changed(key)  # As in Redis, setting the same expiry time again aborts watchers.
+        store.touch(key)  # As in Redis, setting the same expiry time again aborts watchers.
     store.notify(events.GENERIC, b"expire", key)
 
 

@@ -166,7 +166,7 @@ def pfmerge(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
 
 def _merge(store: Evaluation, keys: list[bytes]) -> LongCommand:
     _save(store, keys[0], (yield from paced(_merged(store, keys))))
-    store.watches.changed(keys[0])  # As in Redis, a merge that adds nothing aborts watchers too.
+    store.touch(keys[0])  # As in Redis, a merge that adds nothing aborts watchers too.
     return OK
 
 

@@ -161,5 +161,5 @@ def setrange(store: Evaluation, args: list[bytes]) -> Reply:
     if data:
         write(store, key, offset, data)
         store.notify(events.STRING, b"setrange", key)
-        store.watches.changed(key)  # As in Redis, writing the same bytes again aborts watchers.
+        store.touch(key)  # As in Redis, writing the same bytes again aborts watchers.
     return size_of(string_at(store, key))

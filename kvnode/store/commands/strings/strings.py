@@ -55,7 +55,7 @@ def _set_until(store: Evaluation, key: bytes, value: bytes, expires_ms: int) -> 
     elif store.lookup(key) is not None:
         store.apply(("DEL", key))
     else:
-        store.watches.changed(key)  # Redis creates the key and then expires it, which aborts watchers.
+        store.touch(key)  # Redis creates the key and then expires it, which aborts watchers.
         store.notify(events.NEW, b"new", key)
     if store.keyspace.event_classes:
         store.notify(events.STRING, b"set", key)
@@ -325,6 +325,6 @@ def incrbyfloat(store: Evaluation, args: list[bytes]) -> Reply:
     elif total != value:
         store.update(key, total)
     else:
-        store.watches.changed(key)  # As in Redis, adding zero aborts watchers.
+        store.touch(key)  # As in Redis, adding zero aborts watchers.
     store.notify(events.STRING, b"incrbyfloat", key)
     return total

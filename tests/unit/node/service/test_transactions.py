@@ -56,6 +56,41 @@ def test_only_a_change_that_is_not_rolled_back_aborts_exec(write: str, before: s
     assert execute(client, "GET a") == ([b"old"] if before == after else None)
 
 
+SAME_BYTES = "SETRANGE a 0 old"
+
+
+@pytest.mark.parametrize("kind", ["script", "transaction", "long transaction"])
+@pytest.mark.parametrize("when", ["never", "before", "after"])
+def test_a_rewrite_of_the_same_bytes_aborts_exec_unless_it_is_rolled_back(kind: str, when: str) -> None:
+    cluster = led_by("A", transaction_bytes_max=1 << 20)
+    client, other = cluster.client("B"), cluster.client("A")
+    client.ask("SET a old")
+    client.ask("WATCH a")
+    other.ask(SAME_BYTES if when == "before" else "PING")
+    if kind == "script":
+        script = b"redis.call('SETRANGE', 'a', 0, 'old') redis.call('SETRANGE', 'b', 30000000, 'x')"
+        reply = other.ask([b"EVAL", script, b"0"])
+    else:
+        filler = ["GET b"] * ARGUMENTS_PER_SLICE * (kind != "transaction")
+        reply = execute(other, SAME_BYTES, *filler, "SETRANGE b 30000000 x")
+    assert "too much data" in reply
+    other.ask(SAME_BYTES if when == "after" else "PING")
+    assert execute(client, "GET a") == ([b"old"] if when == "never" else None)
+
+
+@pytest.mark.parametrize("has_effect", [False, True])
+def test_the_rollback_of_a_batch_undoes_only_the_rewrites_of_its_entries(has_effect: bool) -> None:
+    """A command without an effect may have been answered, so its rewrite stays."""
+    leader = Leader()
+    leader.execute("SET", "a", "old")
+    leader.commit()
+    leader.evaluation.watches.add(b"name", [(0, b"a")], is_first=True)
+    leader.execute("SET", "other", "undone")
+    leader.execute(*pack(b"", [SAME_BYTES.encode().split(), [b"INCR" if has_effect else b"GET", b"b"]]))
+    leader.evaluation.roll_back()
+    assert leader.evaluation.watches.take(b"name") == has_effect
+
+
 def test_a_rollback_does_not_bring_back_a_watch_that_has_ended() -> None:
     leader = Leader()
     watches = leader.evaluation.watches

@@ -1,14 +1,17 @@
 """Every write command aborts a watching transaction exactly when it does so in Redis, even if it changes nothing."""
 
 import shlex
+from dataclasses import replace
 from functools import partial
 
 import pytest
 
 from kvnode.node.commands.table import COMMANDS
+from kvnode.store.commands.transactions import pack
 from kvnode.store.execution.spec import Kind
+from kvnode.store.limits import DEFAULT_LIMITS
 from tests.support.comparison import NOW_MS
-from tests.support.leader import Leader
+from tests.support.leader import Leader, words
 from tests.support.recorded_redis import label_of
 
 REDIS_RELEASE = "8.8"
@@ -152,6 +155,27 @@ def test_writes_abort_watchers_as_in_redis(redis):
                 if ours != theirs:
                     differences.append(f"{state}; {shlex.join(command)}: Redis aborts {theirs!r}, kvnode {ours!r}")
     assert not differences, "\n".join(differences)
+
+
+def aborts_after_rollback(state, command, key):
+    leader = Leader(replace(DEFAULT_LIMITS, transaction_bytes_max=1 << 20))
+    leader.keyspace.now_ms = NOW_MS
+    command = prepare(leader, state, command)
+    leader.commit()
+    leader.evaluation.watches.add(b"watch", [(0, key.encode())], is_first=True)
+    too_large = words("SETRANGE", "large", 30_000_000, "x")
+    assert "too much data" in leader.ask(*pack(b"", [words(*command), too_large]))
+    return not leader.evaluation.watches.take(b"watch")
+
+
+def test_no_write_aborts_watchers_if_it_is_rolled_back():
+    cases = (STATES, WRITES), (COLLECTION_STATES, f"{COLLECTION_WRITES.strip()};{STREAM_METADATA_WRITES.strip()}")
+    assert not [
+        shlex.join(command)
+        for states, writes in cases
+        for command in parse(writes)
+        if any(aborted_watchers(aborts_after_rollback, states, command))
+    ]
 
 
 @pytest.mark.parametrize(("command", "aborts"), NOT_IN_REDIS_7.items())
