@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 import msgpack
 
+from kvclient.job_libraries import BULLMQ
 from kvclient.migration.pieces import HASH, LIST, STRING
 from kvclient.migration.servers.server import Server
 from kvnode.admin.recover.loss import effects_from, elements_of
@@ -17,15 +18,22 @@ from kvnode.admin.recover.removals import Effects
 from kvnode.admin.recover.selection import Name
 from kvnode.admin.recover.values import StoredKey
 
-FIRST_ID = b":id" + msgpack.packb(b"1")
+_ID, _META, _WAIT, _PAUSED, _EVENTS = map(BULLMQ.part, ("counter", "meta", "wait", "paused", "events"))
+FIRST_ID = _ID + msgpack.packb(b"1")
 """A record has these bytes if it sets a counter to 1."""
 _META_FIELD = b"opts.maxLenEvents"
 
 
+def _queue_of(db: int, key: bytes) -> Name:
+    return db, key.rpartition(b":")[0] + b":"
+
+
 def restarted_queues(effects: Effects) -> set[Name]:
     """Return the queues to which an entry adds a first job."""
-    counters = {(db, each[1][:-2]) for db, each in effects if each[::2] == ("SET", b"1") and each[1].endswith(b":id")}
-    return counters & {(db, each[1].removesuffix(b"events")) for db, each in effects if each[0] == "XADD"}
+    counters = {_queue_of(db, each[1]) for db, each in effects if each[::2] == ("SET", b"1") and each[1].endswith(_ID)}
+    return counters & {
+        _queue_of(db, each[1]) for db, each in effects if each[0] == "XADD" and each[1].endswith(_EVENTS)
+    }
 
 
 def queue_among(queues: set[Name], db: int, key: bytes) -> Name | None:
@@ -49,20 +57,20 @@ class Queues:
 
     def examine(self, row: StoredKey) -> StoredKey:
         """Call this for the lost keys in order. Return the key as it was before `obliterate()` paused its queue."""
-        if not row.name.endswith((b":id", b":meta", b":paused")):
+        if not row.name.endswith((_ID, _META, _PAUSED)):
             return row
-        start, _, last = row.name.rpartition(b":")
+        start = row.name.rpartition(b":")[0]
         queue, counter = (row.db, start + b":"), self._last_counter
-        if last == b"id" and row.type == STRING and row.effects[0][2].isdigit():
+        if row.name == start + _ID and row.type == STRING and row.effects[0][2].isdigit():
             self._last_counter = row
-        elif last == b"meta" and row.type == HASH and _META_FIELD in (fields := elements_of(row.effects)):
-            if counter and counter[:2] == (row.db, start + b":id"):
+        elif row.name == start + _META and row.type == HASH and _META_FIELD in (fields := elements_of(row.effects)):
+            if counter and counter[:2] == (row.db, start + _ID):
                 self.counters[queue] = counter
             if self._was_deleted(row.db) and fields.pop(b"paused", None):
                 self.resumed.add(queue)
                 return row._replace(effects=effects_from(HASH, row.name, fields))
-        elif last == b"paused" and row.type == LIST and queue in self.resumed:
-            wait = start + b":wait"
+        elif row.name == start + _PAUSED and row.type == LIST and queue in self.resumed:
+            wait = start + _WAIT
             return row._replace(name=wait, effects=[(each[0], wait, *each[2:]) for each in row.effects])
         return row
 
@@ -75,7 +83,7 @@ class Queues:
                 self.colliding.add(queue)
 
     def is_counter(self, row: StoredKey) -> bool:
-        return row.name.endswith(b":id") and (row.db, row.name[:-2]) in self.counters
+        return row.name.endswith(_ID) and _queue_of(row.db, row.name) in self.counters
 
     def collision_of(self, row: StoredKey) -> Name | None:
         """Return the key's queue, if that is among `colliding`."""

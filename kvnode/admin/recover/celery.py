@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator
 
+from kvclient.job_libraries import CELERY
 from kvclient.migration.pieces import HASH
 from kvclient.migration.reading.server_source import for_each
 from kvclient.migration.servers.server import Server
@@ -23,7 +24,7 @@ _FINISHED = b'{"status": "SUCCESS"', b'{"status": "FAILURE"'
 def without_finished_tasks(server: Server, rows: Iterable[StoredKey]) -> Iterator[StoredKey]:
     """Celery itself removes the members of `unacked_index` that have no task."""
     for row in rows:
-        if row.name != b"unacked" or row.type != HASH:
+        if row.name != CELERY.part("unacked") or row.type != HASH:
             yield row
             continue
         tasks = elements_of(row.effects)
@@ -38,6 +39,6 @@ def without_finished_tasks(server: Server, rows: Iterable[StoredKey]) -> Iterato
 
 def _result_key(message: bytes) -> bytes:
     try:
-        return f"celery-task-meta-{json.loads(message)[0]['headers']['id']}".encode()
+        return CELERY.part("result") + str(json.loads(message)[0]["headers"]["id"]).encode()
     except (ValueError, LookupError, TypeError, RecursionError):
         return b""

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from collections import defaultdict
 
+from kvclient.job_libraries import RQ
 from kvclient.migration.pieces import HASH, LIST
 from kvclient.migration.servers.server import Server
 from kvnode.admin.recover.loss import elements_of
 from kvnode.admin.recover.selection import Name, Scope, Tally
 from kvnode.admin.recover.values import StoredKey
 
-_JOB, _QUEUE = b"rq:job:", b"rq:queue:"
+_JOB, _QUEUE, _INTERMEDIATE = RQ.prefix + RQ.part("job"), RQ.prefix + RQ.part("queue"), RQ.part("intermediate")
 
 
 class WaitingJobs:
@@ -28,9 +29,7 @@ class WaitingJobs:
             fields = {name: value for name, (value, _) in elements_of(row.effects).items()}
             if fields.get(b"status") == b"queued" and b"origin" in fields:
                 self._ids[row.db, _QUEUE + fields[b"origin"]].add(row.name.removeprefix(_JOB))
-        elif (
-            self._ids and row.type == LIST and (ids := self._ids.get((row.db, row.name.removesuffix(b":intermediate"))))
-        ):
+        elif self._ids and row.type == LIST and (ids := self._ids.get((row.db, row.name.removesuffix(_INTERMEDIATE)))):
             ids.difference_update(*(effect[2:] for effect in row.effects))
         return row
 
