@@ -1,4 +1,6 @@
-"""The key names of job libraries, with one row for each. The node imports this module too, so it imports no other.
+"""The key names of job libraries, with one row for each, and the rules that recognize their keys and pops.
+
+The node imports this module too, so it imports no other part of kvclient.
 
 A name is only a hint. It may add protection, a warning or a label, but it never shows that something is safe.
 """
@@ -6,7 +8,7 @@ A name is only a hint. It may add protection, a warning or a label, but it never
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from functools import cache
 from typing import Literal, NamedTuple
 
@@ -16,6 +18,11 @@ Names = Mapping[str, bytes]
 
 KEY_BYTES_MAX = 1024
 """A longer key resembles nothing."""
+PREFIXES_MAX = 4
+POPPED_KEYS_MAX = 64
+"""Limits on the prefixes of a key, and the keys of a pop, whose registration is looked up."""
+CELERY_PRIORITIES_MIN = 4
+"""Celery's default. Fewer numbered keys could well be something else."""
 
 
 class Library(NamedTuple):
@@ -40,7 +47,11 @@ class Library(NamedTuple):
     telling: tuple[str, ...] = ()
     """The roles whose names still point to this library after `prefix` has been replaced."""
     protected: str = ""
-    """The library's words in the default of `redeliver_keys`."""
+    """The library's words in the default of `redeliver_keys`. `@NAME` stands for the rule in `is_library_pop`."""
+    harmless: str = ""
+    """Patterns for the keys that the library pops, but which hold no jobs."""
+    registers: Literal["", "key", "name"] = ""
+    """What the set `queues` has of each queue. Such a library also lists its running workers in the set `workers`."""
 
     @property
     def names(self) -> Names:
@@ -71,7 +82,7 @@ RQ = Library(
     jobs={
         "job": b"job:*",
         "result": b"results:*",
-        "queues": b"queues",  # a set with the key of each queue
+        "queues": b"queues",
         "intermediate": b"*:intermediate",
         "started": b"wip:*",
     },
@@ -81,7 +92,8 @@ RQ = Library(
     prefix=b"rq:",  # RQ_KEY_PREFIX, and a colon
     prefix_ends=b":",
     telling=("intermediate", "started", "scheduler_lock"),
-    protected="*rq:queue:*",
+    protected="@rq *rq:queue:*",
+    registers="key",
 )
 BULLMQ = Library(
     "bullmq",
@@ -96,34 +108,51 @@ BULLMQ = Library(
     prefix=b"bull:",  # the option `prefix`, and a colon
     prefix_ends=b":",
     telling=("prioritized", "stalled_check", "marker"),
+    harmless="*:marker",
 )
 HUEY = Library(
     "huey",
-    "3.5.5",
+    "3.6.1",
     queues={"queue": b"huey.redis.*"},  # a list, or a sorted set if it has priorities
     schedules={"schedule": b"huey.schedule.*"},
     # The locks are among the results. RedisExpireHuey uses the short names.
-    jobs={"results": b"huey.results.*", "result": b"huey.r.*", "counters": b"huey.counters.*", "counter": b"huey.c.*"},
+    jobs={
+        "results": b"huey.results.*",
+        "result": b"huey.r.*",
+        "counters": b"huey.counters.*",
+        "counter": b"huey.c.*",
+        "dead": b"huey.dlq.*",
+    },
     locks={},
-    bookkeeping={},
-    signals={"notify": b"huey.notify.*"},
+    # With `acks=True`, a script leases each job, and idle workers block on `wake`.
+    bookkeeping={"leases": b"huey.leases.*", "leased": b"huey.lease_items.*"},
+    signals={"wake": b"huey.wake.*", "notify": b"huey.notify.*"},
     # huey has no option for a prefix, but a client or a subclass may prepend one.
     protected="*huey.redis.*",
+    harmless="*huey.wake.* *huey.notify.*",
 )
 SIDEKIQ = Library(
     "sidekiq",
     "6.4.1",
     queues={"queue": b"queue:*"},
     schedules={"schedule": b"schedule", "retry": b"retry"},
-    jobs={"queues": b"queues", "dead": b"dead"},  # `queues` is a set with the name of each queue.
+    jobs={"queues": b"queues", "dead": b"dead"},
     locks={},
     bookkeeping={"workers": b"processes"},
     signals={},
     prefix_ends=b":}",  # A namespace or a hash tag is prepended.
-    protected="queue:* {*}queue:* {*}:queue:* {queue[:}]*",
+    protected="@sidekiq queue:* {*}queue:* {*}:queue:* {queue[:}]*",
+    registers="name",
 )
 LIBRARIES = (CELERY, RQ, BULLMQ, HUEY, SIDEKIQ)
 """Sidekiq is last, because its names are common words."""
+
+PROTECTED_KEYS = " ".join(library.protected for library in LIBRARIES if library.protected)
+HARMLESS_KEYS = " ".join([*(library.harmless for library in LIBRARIES if library.harmless), "*lock-signal:* asgi*"])
+"""Patterns for the popped keys that hold no jobs. The last two are those of python-redis-lock and channels-redis."""
+
+
+# Names
 
 
 def library_of(key: bytes) -> str:
@@ -165,3 +194,62 @@ def _compile(library: Library, names: Iterable[bytes]) -> re.Pattern[bytes]:
         for name in names
     ]
     return re.compile(b"|".join(patterns) or b"(?!)")
+
+
+# Evidence in the data and in commands
+
+SetLookup = Callable[[bytes, bytes | None], bool]
+"""Tells whether a key is a set with this member, or with any for None."""
+
+
+def is_library_pop(name: bytes, keys: list[bytes], words: Container[bytes], has: SetLookup) -> bool:
+    """Whether one of the `words` of `redeliver_keys`, such as `@rq`, stands for a pop."""
+    if b"@celery" in words and count_celery_queues(name, keys):
+        return True
+    libraries = [library for library in LIBRARIES if library.registers and b"@" + library.name.encode() in words]
+    return any(registrar_of(key, has, libraries, needs_workers=True) for key in keys[:POPPED_KEYS_MAX])
+
+
+def registrar_of(key: bytes, has: SetLookup, libraries: Iterable[Library], *, needs_workers: bool) -> str:
+    """Return the name of the library that has registered a key as its queue, under any prefix, or "".
+
+    Safety: A receipt needs the library's set of workers too, because a pool of tokens may also list its queues."""
+    for library in libraries if len(key) <= KEY_BYTES_MAX else ():
+        word, at = library.queues["queue"][:-1], -1
+        for _ in range(PREFIXES_MAX):
+            if (at := key.find(word, at + 1)) < 0:
+                break
+            prefix, name = key[:at], key[at + len(word) :]
+            is_listed = has(prefix + library.part("queues"), key if library.registers == "key" else name)
+            if not is_listed and "listeners" in library.bookkeeping:  # A worker registers before the first job.
+                is_listed = has(prefix + library.part("listeners") + name, None)
+            if is_listed and (not needs_workers or has(prefix + library.part("workers"), None)):
+                return library.name
+    return ""
+
+
+def count_celery_queues(name: bytes, keys: list[bytes]) -> int:
+    """Return how many queues a pop of Celery names, or 0 for any other command."""
+    if len(keys) < CELERY_PRIORITIES_MIN or name.upper() != b"BRPOP":
+        return 0
+    for count in range(1, len(keys) // CELERY_PRIORITIES_MIN + 1):
+        if len(keys) % count == 0 and keys[count].startswith(keys[0]) and _repeats_by_priority(keys, keys[:count]):
+            return count
+    return 0
+
+
+def _repeats_by_priority(keys: list[bytes], queues: list[bytes]) -> bool:
+    separator, last = keys[len(queues)][len(queues[0]) :].rstrip(b"0123456789"), 0
+    for at in range(len(queues), len(keys), len(queues)):
+        priority = keys[at][len(queues[0]) + len(separator) :]
+        if not separator or len(priority) > 3 or not priority.isdigit() or int(priority) <= last:
+            return False
+        if any(keys[at + index] != queue + separator + priority for index, queue in enumerate(queues)):
+            return False
+        last = int(priority)
+    return True
+
+
+def pattern_of(key: bytes) -> str:
+    """Return a pattern for just this key, which is safe in a setting, in INFO and on a terminal."""
+    return re.sub(rb"^[-0]|[^\w:./{}-]", lambda found: b"\\x%02x" % found[0][0], key).decode()

@@ -7,6 +7,7 @@ from dataclasses import Field, dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
+from kvclient.job_libraries import PROTECTED_KEYS
 from kvnode import versions
 from kvnode.config.members import Member
 from kvnode.config.parsing import KIB, MIB
@@ -26,9 +27,6 @@ TRANSACTION_BYTES_MAX = RECORD_BYTES_MAX - 24 * MIB
 
 SLOW_US = 10_000
 """The default threshold for a SLOWLOG entry, which is the same as Redis's."""
-
-QUEUE_KEYS = r"@celery *\x06\x16* queue:* *rq:queue:* *huey.redis.* {*}queue:* {*}:queue:* {queue[:}]*"
-"""The queues of Celery, Sidekiq, RQ and huey, also with a hash tag. The two bytes are Celery's default separator."""
 
 WITHOUT_EFFECT = "ignored; accepted for compatibility with earlier versions"
 
@@ -113,7 +111,7 @@ class Config:
         0, "close a client's connection instead of answering -CLUSTERDOWN or -UNKNOWN", 0, 1
     )
     redeliver_keys: str = _setting(
-        QUEUE_KEYS, "patterns of the keys whose blocking pops are delivered again if they may have been lost"
+        PROTECTED_KEYS, "patterns of the keys whose blocking pops are delivered again if they may have been lost"
     )
     redeliver_extra_keys: str = _setting("", "patterns to add to redeliver_keys")
     redeliver_exempt_keys: str = _setting("", "patterns of the keys whose pops are never delivered again")

@@ -73,3 +73,20 @@ def test_a_queue_is_found_with_no_worker_a_busy_one_and_a_waiting_one(cluster: C
 def test_a_paused_queue_keeps_its_depth(cluster: Cluster) -> None:
     subprocess.run(command(cluster, "bullmq", "pause"), env=ENVIRONMENT, check=True)
     assert wait_for_queue(cluster, state="paused")["depth"] == 12
+
+
+@pytest.mark.parametrize("case", ["rq-shop", "rq-shop-two-queues"])
+def test_rq_with_its_own_prefix_gets_a_receipt_for_every_job(cluster: Cluster, tmp_path, case: str) -> None:
+    """A worker moves its job from one queue, and pops it from several."""
+    client = cluster.client("A")
+    client.set("go", 1)
+    worker = subprocess.Popen(command(cluster, case, "work"), env=ENVIRONMENT, process_group=0)
+    try:
+        eventually(lambda: cluster.info(cluster.wait_for_leader(), "clients")["blocked_clients"], "the worker waits")
+        assert not cluster.info(cluster.wait_for_leader())["unprotected_queues"]
+        subprocess.run(command(cluster, case, "fill"), env=ENVIRONMENT, check=True)
+        eventually(lambda: client.zcard("shop:finished:mail") == 12, "all jobs have run")
+    finally:
+        kill_group(worker)
+    log = done("inspect-log", "--json", tmp_path / "cluster" / cluster.wait_for_leader())
+    assert log.count('"HSET", "key": "kvnode:receipts"') == 12

@@ -33,13 +33,13 @@ def celery(**options):
         task.apply_async(queue="mail", priority=number % 10, reply_to=LONG, headers={"trace": LONG})
 
 
-def rq(prefix="rq"):
+def rq(prefix="rq", others=()):
     os.environ["RQ_KEY_PREFIX"] = prefix
     from rq import Queue, Worker
 
     queue = Queue("mail", connection=redis.Redis.from_url(URL))
     if ACTION == "work":
-        Worker([queue], connection=queue.connection).work()
+        Worker([queue, *others], connection=queue.connection).work()
     for _ in range(JOBS):
         queue.enqueue("usage_queues.job")
 
@@ -63,6 +63,8 @@ if __name__ == "__main__":
         "celery-no-priorities": partial(celery, priority_steps=[0]),
         "rq": rq,
         "rq-prefix": partial(rq, "{shop}"),
+        "rq-shop": partial(rq, "shop"),
+        "rq-shop-two-queues": partial(rq, "shop", ["other"]),
         "huey": partial(huey, "RedisHuey"),
         "huey-priorities": partial(huey, "PriorityRedisHuey"),
     }[LIBRARY]()

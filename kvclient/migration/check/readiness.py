@@ -234,6 +234,7 @@ class Readiness:
                 continue
             for key, type, expires_ms, value in item.keys:
                 self._examine_key(item.db, key, type, expires_ms, value if type == STREAM else (value,), None)
+        self.queues.finish()
         self.warnings += self.queues.warnings()
         self._examine_eviction()
         for db in sorted(db for db in self.keys if db >= DATABASES):
@@ -281,7 +282,7 @@ class Readiness:
         except Uncopyable as error:
             self.report.problem(str(error), db, key)
         self.keys[db] += 1
-        self.queues.examine_key(key, type)
+        self.queues.examine_key(db, key, type)
         size = footprint.total(key, expires_ms, length)
         self.dataset_bytes += size
         if self._cache.covers(db, key, has_ttl=expires_ms != NO_EXPIRY):

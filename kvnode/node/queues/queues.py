@@ -1,14 +1,15 @@
 """Decides which blocking pops leave a receipt, and lists the keys of the others, so that an operator can choose.
 
-kvclient/redelivery.py repeats these rules for `import --check`.
+kvclient/redelivery.py applies the same rules of kvclient/job_libraries.py for `import --check`.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
+from kvclient.job_libraries import HARMLESS_KEYS, PROTECTED_KEYS, is_library_pop, pattern_of
 from kvnode import log_events, versions
 from kvnode.access.key_names import may_see_name
 from kvnode.access.patterns import PatternSet
@@ -17,14 +18,10 @@ from kvnode.config.parsing import key_patterns
 from kvnode.node.context import NodeContext
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.peers import UnprotectedQueues
+from kvnode.store.database import Database
 from kvnode.store.execution.blocking import AnyElement, Wait
+from kvnode.store.types.sets import SET
 
-CELERY: Final = b"@celery"
-"""Among the patterns, this word stands for every pop that `is_celery_pop`."""
-CELERY_PRIORITIES_MIN: Final = 4
-"""Celery's default. Fewer numbered keys could well be something else."""
-SIGNALS: Final = (b"*:marker", b"*lock-signal:*", b"asgi*")
-"""BullMQ, python-redis-lock and channels-redis pop these keys, which hold no jobs and are therefore not listed."""
 LISTED_MAX: Final = 64
 LISTED_KEY_BYTES_MAX: Final = 512
 LISTED_MS: Final = 86_400_000.0
@@ -36,36 +33,10 @@ Queue = tuple[int, bytes, bool]
 """A database, a key, and whether it is a sorted set."""
 
 
-def is_celery_pop(name: bytes, keys: list[bytes]) -> bool:
-    """Whether a BRPOP names some queues, and then all of them again with a separator and each of rising priorities."""
-    return count_celery_queues(name, keys) > 0
-
-
-def count_celery_queues(name: bytes, keys: list[bytes]) -> int:
-    """Return how many queues a pop of Celery names, or 0 for any other command."""
-    if len(keys) < CELERY_PRIORITIES_MIN or name.upper() != b"BRPOP":
-        return 0
-    for count in range(1, len(keys) // CELERY_PRIORITIES_MIN + 1):
-        if len(keys) % count == 0 and keys[count].startswith(keys[0]) and _repeats_by_priority(keys, keys[:count]):
-            return count
-    return 0
-
-
-def _repeats_by_priority(keys: list[bytes], queues: list[bytes]) -> bool:
-    separator, last = keys[len(queues)][len(queues[0]) :].rstrip(b"0123456789"), 0
-    for at in range(len(queues), len(keys), len(queues)):
-        priority = keys[at][len(queues[0]) + len(separator) :]
-        if not separator or len(priority) > 3 or not priority.isdigit() or int(priority) <= last:
-            return False
-        if any(keys[at + index] != queue + separator + priority for index, queue in enumerate(queues)):
-            return False
-        last = int(priority)
-    return True
-
-
-def pattern_of(key: bytes) -> str:
-    """Return a pattern for just this key, which is safe in a setting, in INFO and on a terminal."""
-    return re.sub(rb"^[-0]|[^\w:./{}-]", lambda found: b"\\x%02x" % found[0][0], key).decode()
+def set_has(db: Database | None, key: bytes, member: bytes | None) -> bool:
+    """Whether a key is a set with this member, or with any for None."""
+    value = None if db is None else db.get(key)
+    return value is not None and type(value) in SET.classes and (member is None or value.get(member) is not None)
 
 
 class Queues:
@@ -77,9 +48,10 @@ class Queues:
         self._turn = node.turn
         self._peers = peers
         self._settings = ("", "", "")
-        self._protected = self._exempt = PatternSet(())
-        self._signals = PatternSet(SIGNALS)
-        self._is_on = self._protects_celery = False
+        self._protected = self._declared = self._exempt = PatternSet(())
+        self._harmless = PatternSet(key_patterns(HARMLESS_KEYS))
+        self._words: set[bytes] = set()  # such as @celery
+        self._is_on = False
         self._mixed_pop_due_ms = 0.0
         self._listed: dict[Queue, tuple[float, list[bytes]]] = {}  # the time and the keys of each last pop, in order
         self._reports: dict[str, tuple[float, list[Queue]]] = {}  # each peer's list, and when it arrived
@@ -91,7 +63,8 @@ class Queues:
         if settings != self._settings:
             self._settings = settings
             patterns = key_patterns(config.redeliver_keys) + key_patterns(config.redeliver_extra_keys)
-            self._is_on, self._protects_celery = bool(patterns), CELERY in patterns
+            self._is_on, self._words = bool(patterns), {each for each in patterns if each.startswith(b"@")}
+            self._declared = PatternSet(sorted(set(patterns) - {b"*", *key_patterns(PROTECTED_KEYS)}))
             self._protected, self._exempt = PatternSet(patterns), PatternSet(key_patterns(config.redeliver_exempt_keys))
             self._listed = {queue: pop for queue, pop in self._listed.items() if self.verdict(pop[1]) is None}
 
@@ -104,6 +77,10 @@ class Queues:
             return False
         return True if any(self._protected.matches(key) for key in keys) else None
 
+    def is_library_pop(self, database: int, name: bytes, keys: list[bytes]) -> bool:
+        """Whether a word such as `@rq` protects a pop without a `verdict`, as far as this node's data shows."""
+        return is_library_pop(name, keys, self._words, partial(set_has, self._node.keyspace.databases.get(database)))
+
     def protects(self, database: int, wait: Wait) -> bool:
         """Whether a blocking command leaves a receipt. A rotation removes nothing, and a move loses nothing."""
         first = wait.demands[0] if wait.demands else None
@@ -115,11 +92,33 @@ class Queues:
             if not verdict and len(keys) > 1:
                 self._warn_if_mixed(keys)
             return verdict
-        if self._protects_celery and is_celery_pop(name, keys):
+        if self.is_library_pop(database, name, keys):
+            for key in keys[:LISTED_MAX] if self._listed else []:  # It may have been popped before it was registered.
+                self._listed.pop((database, key, False), None)
             return True
         if wait.destination is None:
             self._list(database, keys, name[1] in b"Zz")
         return False
+
+    # What `kvnode usage` asks
+
+    def declared(self) -> PatternSet:
+        """Return the operator's own patterns for queues. The defaults and `*` do not say that a key is one."""
+        self._read_settings()
+        return self._declared
+
+    def holds_no_jobs(self, key: bytes) -> bool:
+        self._read_settings()
+        return self._exempt.matches(key) or self._harmless.matches(key)
+
+    def listed(self) -> set[Queue]:
+        """Return the unprotected keys that the clients of any member have popped."""
+        self._read_settings()
+        queues = set(self._listed)
+        for received_ms, reported in self._reports.values():
+            if self._turn.now_ms - received_ms < 2 * REPORT_MS:
+                queues.update(reported)
+        return queues
 
     # Unprotected keys
 
@@ -133,7 +132,7 @@ class Queues:
         keys = [key for key in keys[:LISTED_MAX] if 0 < len(key) <= LISTED_KEY_BYTES_MAX]
         for key in keys:
             queue = (database, key, is_sorted_set)
-            if self._listed.pop(queue, None) is not None or not self._signals.matches(key):
+            if self._listed.pop(queue, None) is not None or not self._harmless.matches(key):
                 self._listed[queue] = self._turn.now_ms, keys
         while len(self._listed) > LISTED_MAX:
             del self._listed[next(iter(self._listed))]
@@ -157,12 +156,7 @@ class Queues:
 
     def unprotected(self, permissions: Permissions | None) -> list[str]:
         """Return patterns for the keys that any member lists, as far as a user may read them."""
-        self._read_settings()
-        queues = set(self._listed)
-        for received_ms, reported in self._reports.values():
-            if self._turn.now_ms - received_ms < 2 * REPORT_MS:
-                queues.update(reported)
-        keys = {queue[1] for queue in queues if permissions is not None and _may_read(permissions, queue)}
+        keys = {queue[1] for queue in self.listed() if permissions is not None and _may_read(permissions, queue)}
         return [pattern_of(key) for key in sorted(keys)[:LISTED_MAX]]
 
     def info_fields(self, permissions: Permissions | None) -> Iterator[tuple[str, object]]:

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from kvnode.node.queues.queues import count_celery_queues
+from kvclient.job_libraries import count_celery_queues
 from kvnode.node.queues.workers import BULLMQ_MARKER
 from kvnode.store.commands.streams.reads import UndeliveredEntry
 from kvnode.store.database import Database

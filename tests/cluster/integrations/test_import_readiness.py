@@ -114,6 +114,19 @@ def test_unprotected_queues_are_named_even_if_they_are_empty(make_cluster, old):
         assert "MONITOR is denied" in check(old.url)["warnings"][-1]
 
 
+def test_the_registered_queues_of_a_library_with_a_prefix_are_not_named(old):
+    with closing(redis.Redis(HOST, old.port, db=3)) as client:
+        client.sadd("shop:workers", "shop:worker:1"), client.sadd("shop:workers:empty", "shop:worker:1")
+        client.sadd("shop:queues", "shop:queue:full")
+        client.rpush("shop:queue:full", "job"), client.rpush("shop:queue:spare", "token")
+        worker = client.connection_pool.get_connection()
+        pops = [("BLPOP", "shop:queue:empty", 0.1), ("BLPOP", "shop:queue:tokens", 0.1)]
+        worker.send_packed_command(worker.pack_commands(pops * 1_000))
+        worker.read_response()
+        found = check(old.url)
+    assert (found["unprotected_queues"], found["possible_queues"]) == (["shop:queue:tokens"], ["shop:queue:spare"])
+
+
 def test_eviction_is_an_obstacle_once_it_has_happened(old):
     do = old.client().execute_command
     do("CONFIG", "SET", "maxmemory", "4mb", "maxmemory-policy", "allkeys-lru")

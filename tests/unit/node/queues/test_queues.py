@@ -4,16 +4,18 @@ import pytest
 
 from kvclient import redelivery
 from kvclient.diagnosis import queue_warnings
+from kvclient.job_libraries import pattern_of
 from kvclient.requests import parse_info
 from kvnode import log_events
 from kvnode.node.protocol.peers import UnprotectedQueues
-from kvnode.node.queues import queues
 from kvnode.node.queues.queues import LISTED_MAX, LISTED_MS, REPORT_MS
 from tests.support.cli.views import view_of
 from tests.support.node.secured import log_in, secured
 from tests.support.small_cluster import led_by
 
 RELEASED = {"redeliver_keys": r"*\x06\x16* queue:* rq:queue:* huey.redis.*"}
+RQ = "SADD shop:workers w; SADD shop:workers:q w"
+SIDEKIQ = "SADD shop:processes p; SADD shop:queues q"
 PROTECTED, LISTED, IGNORED = (True, False), (False, True), (False, False)
 
 
@@ -44,6 +46,17 @@ def listed(client):
         ({}, "BRPOP {queue:default}", PROTECTED),
         ({}, "BRPOP queue:{default}", PROTECTED),
         ({}, "BRPOP {mail} {mail}\x06\x163", PROTECTED),
+        ({}, f"{RQ}; BLPOP shop:queue:q", PROTECTED),
+        ({}, "SADD a:queue:workers w; SADD a:queue:queues a:queue:queue:q; BLPOP a:queue:queue:q", PROTECTED),
+        ({}, f"{SIDEKIQ}; BRPOP shop:queue:new shop:queue:q", PROTECTED),
+        ({}, f"{RQ}; {SIDEKIQ}; BLPOP shop:queue:tokens", LISTED),
+        ({}, f"{RQ}; {SIDEKIQ}; BLPOP other:queue:q", LISTED),
+        ({}, f"SELECT 1; {RQ}; SELECT 0; BLPOP shop:queue:q", LISTED),
+        ({}, "SADD pool:queues gpu pool:queue:gpu; BLPOP pool:queue:gpu", LISTED),
+        ({}, "SADD pool:processes p; HSET pool:queues gpu 1; BLPOP pool:queue:gpu", LISTED),
+        ({"redeliver_keys": "@sidekiq"}, f"{RQ}; BLPOP shop:queue:q", LISTED),
+        ({"redeliver_exempt_keys": "shop:*"}, f"{RQ}; BLPOP shop:queue:q", IGNORED),
+        ({}, "BLPOP huey.wake.app", IGNORED),
         ({}, "BLPOP {shop}:lock", LISTED),
         ({}, "BZPOPMIN bull:{mail}:marker", IGNORED),
         ({}, "BRPOP myapp:queue:default", LISTED),
@@ -69,11 +82,19 @@ def listed(client):
 )
 def test_a_pop_is_protected_or_listed_as_kvclient_predicts(settings, pop, expected):
     client = led_by("A", "A", **settings).client("A")
+    *setup, pop = pop.split("; ")
+    for command in setup:
+        client.ask(command)
+
+    def has(key, member):
+        reply = client.ask([b"SCARD", key] if member is None else [b"SISMEMBER", key, member])
+        return isinstance(reply, int) and reply > 0
+
     name, *keys = pop.encode().split()
     client.ask([b"RPUSH", keys[0], b"job"]), client.ask(f"{pop} 0")
     assert (client.ask("HLEN kvnode:receipts") == 1, bool(listed(client))) == expected
-    predicted = redelivery.Rules(info(client) if settings else {}).unprotected(name, keys)
-    assert list(map(redelivery.pattern_of, sorted(predicted))) == listed(client)
+    predicted = redelivery.Rules(info(client) if settings else {}).unprotected(name, keys, has)
+    assert list(map(pattern_of, sorted(predicted))) == listed(client)
 
 
 @pytest.mark.parametrize(("keys", "count"), [("queue:q", 1), ("queue:lock2", 0), ("other", 0)])
@@ -88,7 +109,21 @@ def test_a_pop_of_both_a_queue_and_an_exempt_key_is_logged_once(keys, count):
 
 def test_kvclient_knows_the_defaults():
     assert redelivery.DEFAULTS.items() <= info(led_by("A", "A").client("A")).items()
-    assert tuple(redelivery.SIGNALS.encode().split()) == queues.SIGNALS
+
+
+@pytest.mark.parametrize("node", "AB")
+def test_the_first_job_of_a_queue_with_a_prefix_is_protected_and_ends_the_warning(node):
+    cluster = led_by("A")
+    client = cluster.client("C")
+    client.wait_for("SADD shop:processes p")
+    cluster.client(node).send("BRPOP shop:queue:q 0")
+    cluster.run(100)
+    assert listed(client) == ["shop:queue:q"]
+    client.send("MULTI", "SADD shop:queues q", "LPUSH shop:queue:q job", "EXEC")
+    cluster.run(100)
+    assert cluster.client("A").ask("HLEN kvnode:receipts") == 1
+    cluster.run(3 * REPORT_MS)
+    assert listed(cluster.client("C")) == []
 
 
 @pytest.mark.parametrize("key", [b"myapp:queue:default", b"007", b"a b,c=*[\\x\r\n\xff'"])
