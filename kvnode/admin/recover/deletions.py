@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from heapq import heappop, heappush
 from itertools import chain
@@ -30,9 +30,11 @@ LISTED_MAX, ROUTINE_LISTED_MAX = 5, 2
 """The limit for flushes, and for the deletions of each size."""
 SPANS_MAX, ELEMENT_SPANS_MAX = 10, 500
 """The ranges of seqs in a command. For deleted keys, --deletions-only can skip the entries in between instead."""
+EVICTED_PREFIXES_MAX = 1000
 CAPPED_MAX = 1000
 """An entry that adds to a key and removes up to this many elements from it keeps it at its usual length."""
 _PREFIX = re.compile(rb"[A-Za-z_-]{1,40}[:/.]")
+_STEM = re.compile(rb"[^:]+:")
 _REMOVING = re.compile(rb"DEL|FLUSH|REM|POP|LSPLICE|XTRIM")
 
 
@@ -43,6 +45,8 @@ class Kind(Enum):
     ELEMENTS = auto()
     FEW_ELEMENTS = auto()
     """Each entry removes a few elements. The burst is listed if their key is not refilled meanwhile."""
+    EVICTED = auto()
+    """Collections with one prefix were evicted, and may have been queues. The span has all evictions in the log."""
 
 
 @dataclass(slots=True)
@@ -84,7 +88,7 @@ class Deletion:
     def undone(self) -> Undone:
         """Safety: The entries in between may be workers' steps, and undoing those would repeat finished jobs."""
         if self.is_exact:
-            return Undone(tuple(self.spans))
+            return Undone(tuple(self.spans), evicted=self.kind is Kind.EVICTED)
         return Undone(
             (range(self.spans[0].start, self.spans[-1].stop),), deletions_only=bool(self.keys) and not self.has_routine
         )
@@ -113,7 +117,8 @@ def recent_deletions(source: LogSource, scope: Scope, report: Callable[[int], No
             continue
         total += 1
         is_usual = deletion.is_cache or deletion.kind in (Kind.ROUTINE, Kind.FEW_ELEMENTS)
-        group = bool(deletion.flush), is_usual, deletion.weight >= LARGE and not is_usual, deletion.weight >= BULK
+        sizes = deletion.weight >= LARGE and not is_usual, deletion.weight >= BULK
+        group = bool(deletion.flush), deletion.kind is Kind.EVICTED, is_usual, *sizes
         similar = sorted([*latest.get(group, ()), deletion], key=lambda each: each.spans[-1].stop)
         latest[group] = similar[-(ROUTINE_LISTED_MAX if is_usual else LISTED_MAX) :]
     listed = sorted(chain.from_iterable(latest.values()), key=lambda each: each.spans[0].start)
@@ -160,6 +165,8 @@ class _Finder:
         self._number = self._time_ms = 0
         self._settings: dict[bytes, bytes] = {}
         self._cache = CacheRules({})
+        self._evictions = range(0)
+        self._evicted: dict[bytes | None, Deletion] = {}
 
     def deletions(self, report: Callable[[int], None]) -> Iterator[Deletion]:
         for block in self._source.state.blocks() if self._source.state else ():
@@ -184,11 +191,27 @@ class _Finder:
                         yield Deletion([range(seq, seq + 1)], record.time_ms, flush)
                     elif removal.keys or removal.elements:
                         self._add(seq, removal, effects)
+                if effects and effects[0][1][0] == "EVICT":
+                    self._add_eviction(seq, record.time_ms, (effects[0][0], effects[0][1][1]))
                 self._sketch.apply(effects)
                 for db, effect in effects if self._draining else ():
                     if (count := added_count(effect)) and (deletion := self._draining.get((db, effect[1]))):
                         deletion.weight -= count
         yield from self._end([*self._bursts])
+        yield from (replace(deletion, spans=[self._evictions]) for deletion in self._evicted.values())
+
+    def _add_eviction(self, seq: int, time_ms: int, name: Name) -> None:
+        """The data of a queue's jobs may have been evicted before or after it, and usually shares its first word."""
+        self._evictions = range(self._evictions.start or seq, seq + 1)
+        if self._scope.has(*name) and (elements := self._sketch.list_length(name) or self._sketch.size(name)):
+            stem = _STEM.match(name[1])
+            pattern = _exact_pattern(stem[0] if stem else name[1])
+            pattern = pattern and pattern + b"*" * bool(stem)
+            if pattern in self._evicted or len(self._evicted) < EVICTED_PREFIXES_MAX:
+                new = Deletion([], time_ms, kind=Kind.EVICTED, pattern=pattern, example=name)
+                deletion = self._evicted.setdefault(pattern, new)
+                deletion.keys += 1
+                deletion.weight += elements
 
     def _note_settings(self, effects: Effects) -> None:
         if changed := {effect[1]: effect[2] for _, effect in effects if effect[0] == "SETTING"}:

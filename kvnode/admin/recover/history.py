@@ -11,7 +11,7 @@ from kvnode.admin.backup.source import LogSource
 from kvnode.admin.errors import Refusal
 from kvnode.admin.formatting import moment
 from kvnode.admin.recover.deletions import flush_seqs
-from kvnode.admin.recover.selection import DELETIONS_ONLY, Scope, Undone
+from kvnode.admin.recover.selection import DELETIONS_ONLY, EVICTED, Scope, Undone
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.sources.places import Place
 from kvnode.log.record import SEQ_MAX
@@ -52,8 +52,8 @@ class Point:
 
 def wanted_by(option: str) -> Wanted:
     """The reverse of `Point.option`. Other text stands for no point."""
-    flag, _, text = option.removesuffix(DELETIONS_ONLY).partition(" ")
-    undone = Undone.parse(text, deletions_only=option.endswith(DELETIONS_ONLY))
+    flag, _, text = option.removesuffix(DELETIONS_ONLY).removesuffix(EVICTED).partition(" ")
+    undone = Undone.parse(text, deletions_only=option.endswith(DELETIONS_ONLY), evicted=option.endswith(EVICTED))
     return Wanted(seq=undone.first_seq) if undone and flag == "--until-seq" else Wanted(undone=undone)
 
 

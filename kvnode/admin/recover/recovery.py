@@ -134,6 +134,8 @@ class Recovery:
 
     def _plan(self, job: Job, point: Point, request: RecoveryRequest) -> Preview:
         work, affected = self._folder.work, Affected.by(point, request.scope)
+        if not affected.has_removal and point.undone and point.undone.evicted:
+            raise Refusal(f"{point.option}: no key was evicted there")
         if not affected.has_removal:
             raise Refusal(
                 f"{point.option}: no key was deleted there, and no element removed. To undo another change, use "

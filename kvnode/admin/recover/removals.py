@@ -61,6 +61,10 @@ class Removal:
         return bool(self.written) and not self.flushed and len(self.keys) + sum(lost) < BULK
 
 
+def evicted_by(effects: Effects) -> Removal:
+    return Removal(keys={(db, effect[1]): None for db, effect in effects if effect[0] == "EVICT"})
+
+
 def removed_by(effects: Effects) -> Removal:
     found = Removal()
     queues, dequeued = set(), 0
@@ -72,7 +76,7 @@ def removed_by(effects: Effects) -> Removal:
             found.elements[db, effect[1]] = found.elements.get((db, effect[1]), 0) + count
             dequeued += 0 if verb == "XTRIM" else count
         elif verb == "EVICT":
-            continue  # Safety: An eviction is no mistake, and the application may have invalidated the value since.
+            continue  # Safety: The application may have invalidated the value since, so it returns only on request.
         elif verb in KEY_EFFECTS or verb == "RENAME":
             name = db, effect[2 if verb == "RENAME" else 1]
             found.keys.pop(name, None)

@@ -11,7 +11,7 @@ from kvnode.admin.backup.narrow import Name as Name
 from kvnode.store.glob import literals_of, matcher
 
 EXAMPLES = 5
-DELETIONS_ONLY = "--deletions-only"
+DELETIONS_ONLY, EVICTED = "--deletions-only", "--evicted"
 _TEMPORARY = TEMPORARY_PATTERN.strip(b"*")
 
 
@@ -48,13 +48,14 @@ class Undone:
     """The entries to undo, as sorted ranges of seqs.
 
     With `deletions_only`, the application's routine is excepted. So is an entry that deletes no key, apart from the
-    ids of deleted keys that it removes from a queue."""
+    ids of deleted keys that it removes from a queue. With `evicted`, evictions are undone, and nothing else."""
 
     spans: tuple[range, ...]
     deletions_only: bool = False
+    evicted: bool = False
 
     @classmethod
-    def parse(cls, text: str, *, deletions_only: bool = False) -> Undone | None:
+    def parse(cls, text: str, *, deletions_only: bool = False, evicted: bool = False) -> Undone | None:
         """Read text such as `42` or `42-50,61`."""
         spans = []
         for part in text.split(","):
@@ -62,7 +63,7 @@ class Undone:
             if not found or not (span := range(int(found[1]), int(found[2] or found[1]) + 1)):
                 return None
             spans.append(span)
-        return cls(tuple(sorted(spans, key=lambda span: span.start)), deletions_only)
+        return cls(tuple(sorted(spans, key=lambda span: span.start)), deletions_only, evicted)
 
     @property
     def first_seq(self) -> int:
@@ -75,7 +76,11 @@ class Undone:
     @property
     def option(self) -> str:
         spans = ",".join(f"{span.start}-{span[-1]}" if len(span) > 1 else str(span.start) for span in self.spans)
-        return f"--undo {spans} {DELETIONS_ONLY}" if self.deletions_only else f"--undo {spans}"
+        return " ".join(["--undo", spans, *[DELETIONS_ONLY] * self.deletions_only, *[EVICTED] * self.evicted])
+
+    def has_flush(self, seq: int) -> bool:
+        """Return whether the flush in this entry is undone."""
+        return not self.evicted and seq in self
 
     def __contains__(self, seq: int) -> bool:
         return any(seq in span for span in self.spans)

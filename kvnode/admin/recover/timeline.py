@@ -19,7 +19,7 @@ from kvnode.admin.recover.history import Point
 from kvnode.admin.recover.job_data import id_in
 from kvnode.admin.recover.list_replay import LIST_VERBS
 from kvnode.admin.recover.markers import STEM, run_of
-from kvnode.admin.recover.removals import Effects, effects_in, flushed_by, removed_by
+from kvnode.admin.recover.removals import Effects, effects_in, evicted_by, flushed_by, removed_by
 from kvnode.admin.recover.selection import Name, Scope, Undone
 from kvnode.log.record import Record
 from kvnode.store.database import DATABASES
@@ -78,7 +78,7 @@ class Affected:
     def _add(self, effects: Effects, undone: Undone | None) -> None:
         self.renamed.update((db, key) for db, effect in effects if effect[0] == "RENAME" for key in effect[1:])
         if undone:
-            removal = removed_by(effects)
+            removal = evicted_by(effects) if undone.evicted else removed_by(effects)
             if undone.deletions_only and not removal.is_routine:
                 self.ids.update(hash(id_in(key)) for db, key in removal.keys if self.scope.has(db, key))
             self.has_removal |= bool(removal.flushed or removal.keys or removal.elements)
@@ -163,7 +163,10 @@ class Timeline:
         undone = self._point.undone
         undoes_deletion = undoes_elements = undone is not None and seq <= self._point.last_seq and seq in undone
         only_ids = False
-        if undone and undoes_elements:
+        is_eviction = any(effect[0] == "EVICT" for _, effect in effects)
+        if undone and (undone.evicted or is_eviction):
+            undoes_deletion, undoes_elements = undoes_deletion and undone.evicted and is_eviction, False
+        elif undone and undoes_elements:
             removal = removed_by(effects)
             is_named = undone.spans == (range(seq, seq + 1),) and not removal.keys
             # Safety: A job that a worker took is not lost, and would run twice.

@@ -65,7 +65,9 @@ class Undo:
         source = narrowed(point.source, place, pattern=pattern, names=affected.names, until_seq=point.seq)
         counted = replace(source, records=lambda: map(self._count_pushes, source.records()))
         rows = (row for row in keys_in(_state(counted, point.seq, place, report)) if affected.has(row[:2]))
-        is_flushed = [point.undone is None or (seqs and seqs[0] in point.undone) for seqs in self.timeline.flushes]
+        is_flushed = [
+            point.undone is None or (seqs and point.undone.has_flush(seqs[0])) for seqs in self.timeline.flushes
+        ]
         for name, row, events in _joined(rows, self.timeline.by_key()):
             if events is None and not is_flushed[name[0]]:
                 continue
@@ -179,14 +181,14 @@ class _KeyReplay:
                 self._loss, self._unchanged = Loss(), self._first
                 self._expires_ms = self._first.expires_ms if self._first else 0
                 self._lose_all(self._undo.point.seq + 1)
-            elif flushes[at] in undone:
+            elif undone.has_flush(flushes[at]):
                 self._lose_all(flushes[at])
             self._clear()
         self._seq = seq or self._seq
 
     def _apply(self, event: Event) -> None:
         undo, loss = self._undo, self._loss
-        if event.undoes_deletion and event.effects[-1][0] == "DEL":
+        if event.undoes_deletion and event.effects[-1][0] in ("DEL", "EVICT"):
             self._lose_all(event.seq)
             return
         # Safety: Workers may have consumed what an earlier recovery wrote, so the live key does not show it.

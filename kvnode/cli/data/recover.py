@@ -41,6 +41,7 @@ GC_THRESHOLD = 1_000_000
     is_flag=True,
     help="Undo only the keys that those entries deleted, and skip the workers' routine.",
 )
+@click.option("--evicted", is_flag=True, help="Undo only the evictions among those entries, which --undo skips.")
 @click.option("--until-seq", type=click.IntRange(1), metavar="SEQ", help="Recover keys as they were after this entry.")
 @click.option("--until-time", metavar="TIME", help="Recover keys as they were at this time (default zone: UTC).")
 @click.option("--match", "patterns", multiple=True, metavar="PATTERN", help="Only keys that match, as in SCAN.")
@@ -57,6 +58,7 @@ def recover(
     source: str | None,
     undo: str | None,
     deletions_only: bool,
+    evicted: bool,
     until_seq: int | None,
     until_time: str | None,
     patterns: tuple[str, ...],
@@ -95,7 +97,7 @@ def recover(
     from kvnode.cli.data.recover_report import print_deletions
     from kvnode.cli.places import place_of
 
-    wanted = _parse_point(undo, until_seq, until_time, deletions_only=deletions_only)
+    wanted = _parse_point(undo, until_seq, until_time, deletions_only=deletions_only, evicted=evicted)
     if flags["merge"] and flags["replace"]:
         raise Refusal("--merge and --replace are mutually exclusive")
     if source and re.fullmatch(r"flush(all|db)?|[0-9]+([-,][0-9]+)*", source.lower()) and not Path(source).exists():
@@ -130,20 +132,26 @@ def _tuned_interpreter() -> Iterator[None]:
         sys.setswitchinterval(interval_s)
 
 
-def _parse_point(undo: str | None, until_seq: int | None, until_time: str | None, *, deletions_only: bool) -> Wanted:
+def _parse_point(
+    undo: str | None, until_seq: int | None, until_time: str | None, *, deletions_only: bool, evicted: bool
+) -> Wanted:
     from kvnode.admin.recover.history import Wanted
     from kvnode.admin.recover.selection import Undone
     from kvnode.cli.data.points import parse_until
 
     if [undo, until_seq, until_time].count(None) < 2:
         raise Refusal("--undo, --until-seq and --until-time are mutually exclusive")
+    if evicted and (undo is None or undo.lower() == "flush" or deletions_only):
+        raise Refusal(
+            "--evicted needs --undo SEQS, without --deletions-only; `kvnode recover` lists the evicted queues"
+        )
     if undo is None:
         if deletions_only:
             raise Refusal("--deletions-only needs --undo")
         return parse_until(until_seq, until_time)
     if undo.lower() == "flush":
         return Wanted(is_last_flush=True)
-    if not (undone := Undone.parse(undo, deletions_only=deletions_only)):
+    if not (undone := Undone.parse(undo, deletions_only=deletions_only, evicted=evicted)):
         raise Refusal(f"--undo: {undo!r} is not a seq (42), a range of seqs (42-50), a list of those or `flush`")
     return Wanted(undone=undone)
 

@@ -38,7 +38,8 @@ HELD_BACK = "held back until --merge has recovered the data of their jobs"
 
 def command_line(point: str, **changes: object) -> str:
     """Return the running command with another point."""
-    return f"{running_command(undo=None, deletions_only=None, until_seq=None, until_time=None, **changes)} {point}"
+    without = dict.fromkeys(("undo", "deletions_only", "evicted", "until_seq", "until_time"))
+    return f"{running_command(**without, **changes)} {point}"
 
 
 def print_deletions(source: LogSource, scope: Scope) -> None:
@@ -54,18 +55,21 @@ def print_deletions(source: LogSource, scope: Scope) -> None:
 
 def _print_deletion(deletion: Deletion, scope: Scope) -> None:
     point, parts = deletion.undone.option, [deletion.flush]
+    is_evicted = deletion.kind is Kind.EVICTED
     if deletion.keys:
-        parts.append(_counted(Tally(deletion.keys, [deletion.example]), "deleted"))
+        parts.append(_counted(Tally(deletion.keys, [deletion.example]), "evicted" if is_evicted else "deleted"))
     if deletion.elements:
         keys = _shown(deletion.largest) + ", ..." * deletion.has_several
         parts.append(f"{count(deletion.elements, 'element')} removed from {keys}")
-    if deletion.is_cache:
+    if is_evicted:
+        parts.append(f"if these {count(deletion.weight, 'element')} were jobs, first narrow the cache's declaration")
+    elif deletion.is_cache:
         parts.append("these are cache keys, which only --include-cache recovers")
     elif deletion.kind is Kind.ROUTINE:
         parts.append("this may be the application's own work, because it also wrote other keys")
     elif deletion.kind is Kind.FEW_ELEMENTS:
         parts.append("this may be the application's own work, because it removed a few at a time")
-    pattern = None if deletion.is_exact or scope.pattern is not None else deletion.pattern
+    pattern = None if (deletion.is_exact and not is_evicted) or scope.pattern is not None else deletion.pattern
     if pattern:
         point += f" --match {shell_word(os.fsdecode(pattern))}"
     if not deletion.is_exact and deletion.others and not (pattern and deletion.keys):

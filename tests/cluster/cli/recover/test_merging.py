@@ -26,7 +26,7 @@ from tests.support.cli.recovering import (
 )
 from tests.support.cli.running import output_of
 from tests.support.cluster.fixtures import started
-from tests.support.cluster.harness import HANG_S, node_environment, program
+from tests.support.cluster.harness import HANG_S, eventually, node_environment, program
 from tests.support.cluster.migration import nodes
 
 MERGE = *UNDO, "--merge"
@@ -375,3 +375,21 @@ def test_cache_keys_return_only_on_request(client):
     assert client.keys() == [b"order:1"]
     recover(*MERGE, "--include-cache")
     assert client.get("page:1") == b"old price"
+
+
+def test_the_printed_commands_bring_back_evicted_jobs_and_no_page(client):
+    for number in range(500):
+        client.hset(f"{{shop}}:job:{number}", "data", number)
+    client.rpush("{shop}:waiting", *range(500))
+    client.rpush("mail", *OLD)
+    client.set("page:1", "old price")
+    jobs = client.keys("{shop}:*")
+    client.execute_command("CONFIG CLUSTERSET maxmemory_policy allkeys-lru maxmemory 1")
+    eventually(lambda: not client.dbsize(), "all keys are evicted")
+    client.execute_command("CONFIG CLUSTERUNSET maxmemory_policy maxmemory")
+    client.rpush("mail", "new")
+    for command in commands_in(recover()) * 2:
+        recover(*command, "--merge", "--yes")
+    assert sorted(client.keys()) == sorted([*jobs, b"mail"])
+    assert client.lrange("{shop}:waiting", 0, -1) == [b"%d" % number for number in range(500)]
+    assert client.lrange("mail", 0, -1) == [*OLD, b"new"]

@@ -157,3 +157,10 @@ def test_another_point_repeats_no_job_but_may_replace_a_value(lost):
 def test_an_evicted_key_does_not_return(lost):
     entries = [("SADD", b"a", b"old"), ("SET", b"b", b""), ("EVICT", b"a"), ("EVICT", b"b"), ("SADD", b"a", b"new")]
     assert lost([*entries, ("FLUSHALL",)], "--undo 3-6") == {b"a": contents([entries[-1]])}
+
+
+def test_evicted_keys_return_on_request_and_nothing_else_does(lost):
+    entries = [("RPUSH", b"q", b"1"), ("SET", b"deleted", b""), ("EVICT", b"q"), ("DEL", b"deleted")]
+    entries += [("RPUSH", b"q", b"2", b"3"), ("LPOP", b"q", 1), ("EVICT", b"q"), ("SET", b"s", b""), ("FLUSHALL",)]
+    assert lost(entries, "--undo 3-9 --evicted") == {b"q": [b"1", b"3"]}
+    assert lost([*entries, recovery("--undo 3-9 --evicted", ("RPUSH", b"q", b"1", b"3"))], "--undo 3-9 --evicted") == {}
