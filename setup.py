@@ -37,7 +37,7 @@ COMPILED = {
     "kvnode/net": "fields frames replies requests",
     "kvnode/node": "applying committed_settings context disk_health disk_ops events long_turns node read_barriers "
     "restart storage turn",
-    "kvnode/node/cache": "cache hand rules sizes",
+    "kvnode/node/cache": "cache hand pool rules sizes",
     "kvnode/node/checkpoint_builder": "changes fold renames runs",
     "kvnode/node/cluster": "cluster cluster_time cluster_users voter_admission",
     "kvnode/node/commands": "cache_preview",

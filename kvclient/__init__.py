@@ -68,7 +68,7 @@ __all__ = [
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
-        """Import the public names and the modules on first use, because a node needs only job_libraries.py."""
+        """Import the public names and the modules on first use, because a node needs only the tables of key names."""
         if name in __all__:
             for module in ("errors", "tls", "wire", "calls", "feed", "subscription", "client"):
                 if name in (names := vars(import_module(f"kvclient.{module}"))):

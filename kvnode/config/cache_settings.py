@@ -21,6 +21,9 @@ POLICIES: Final = (
 NO_EVICTION_YET: Final = (
     f"a cache needs cluster version {versions.EVICTION}; upgrade all members and run `kvnode upgrade finish`"
 )
+NO_CACHE_POLICY_YET: Final = (
+    f"it needs cluster version {versions.CACHE_POLICIES}; upgrade all members and run `kvnode upgrade finish`"
+)
 DATABASE_MAX: Final = 15
 _WELL_FORMED: Final = re.compile(rb"(?:\\.|\[(?:\\.|[^]\\])+]|[^[\\])*", re.DOTALL)
 
@@ -60,6 +63,7 @@ PARSERS: Final[dict[str, Callable[[object], str]]] = {
     "cache_databases": _parse_databases,
     "cache_exempt_keys": _parse_patterns,
     "cache_keys": _parse_prefixed_patterns,
+    "cache_policy": partial(parse_choice, POLICIES[1:]),
     "maxmemory_policy": partial(parse_choice, POLICIES),
 }
 CACHE_SETTINGS: Final = tuple(PARSERS)

@@ -23,6 +23,7 @@ CLUSTER_SETTINGS: Final = (
     "cache_databases",
     "cache_exempt_keys",
     "cache_keys",
+    "cache_policy",
     "clients_max",
     "close_when_unavailable",
     "cluster_protocol",

@@ -127,6 +127,9 @@ class Config:
     )
     cache_databases: str = _setting("", "numbers of the databases whose keys may be evicted at maxmemory")
     cache_keys: str = _setting("", "patterns of the keys that may be evicted at maxmemory")
+    cache_policy: str = _setting(
+        "allkeys-lru", "policy within cache_databases and cache_keys; volatile-* keeps the keys without a TTL"
+    )
     cache_exempt_keys: str = _setting("", "patterns of the keys that are never evicted")
     key_bytes_max: int = _setting(64 * KIB, "maximum size of a key", 1, 16 * MIB)
     value_bytes_max: int = _setting(60 * MIB, "maximum size of a value", 1, 64 * MIB)

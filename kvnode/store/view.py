@@ -122,6 +122,7 @@ class Snapshot(View):
         self._db = view.keyspace.db if db is None else db
         self._saved = Saved(None if keys is None else set(keys), copied)
         self._may_list_deleted_keys = self._db.may_index_deleted_keys
+        self._uses = None if keys is None else view.keyspace.uses  # A scan of all keys uses none of them.
 
     def __enter__(self) -> Snapshot:
         self._db.snapshots.append(self._saved)
@@ -137,6 +138,8 @@ class Snapshot(View):
     def lookup(self, key: bytes) -> Any:
         saved = self._saved.keys.get(key)
         value = self._db.get(key) if saved is None else saved[0]
+        if self._uses is not None:
+            self._uses.note(key, value is not None)
         return None if self.hides_expired and self._is_expired(key, value) else value
 
     def _is_expired(self, key: bytes, value: Any) -> bool:

@@ -13,11 +13,12 @@ const cluster = process.env.CLUSTER_CLIENT && (await import('./cluster.mjs')).co
 const branch = process.env.BRANCH_URL && { url: process.env.BRANCH_URL }
 const connection = branch ?? cluster ?? generated?.connection ?? (nodes.length === 1 ? nodes[0] : { name: 'mymaster', sentinels: nodes })
 const name = cluster ? '{jobs}' : 'jobs'
+const prefix = process.env.KEY_PREFIX ?? 'bull'
 const age = Number(process.env.RESULT_TTL)
 const retention = age ? { defaultJobOptions: { removeOnComplete: { age } }, streams: { events: { maxLen: 200 } } } : {}
 
 async function produce() {
-  const queue = new Queue(name, { connection, ...retention }).on('error', report)
+  const queue = new Queue(name, { connection, prefix, ...retention }).on('error', report)
   const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]()
   const jobs = []
   async function send() {
@@ -34,7 +35,7 @@ async function produce() {
 }
 
 async function purge(how) {
-  const queue = new Queue(name, { connection })
+  const queue = new Queue(name, { connection, prefix })
   await how(queue)
   await queue.close()
 }
@@ -48,4 +49,4 @@ async function double({ data: { number } }) {
 if (role === 'produce') await produce()
 else if (role === 'purge') await purge((queue) => queue.drain(true))
 else if (role === 'obliterate') await purge((queue) => queue.obliterate({ force: true }))
-else new Worker(name, double, { connection, concurrency }).on('error', report)
+else new Worker(name, double, { connection, prefix, concurrency }).on('error', report)

@@ -17,12 +17,14 @@ from tests.support.cluster.harness import ROOT, Cluster, eventually
 SERVER = os.environ.get("KVNODE_PROGRAMS_SERVER", "")
 HERE = Path(__file__).parent
 INSTALLED = ROOT / ".venv" / "programs"
+SYMFONY = Path("/usr/share/php/Symfony/Component/Cache")
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("KVNODE_", "PYTHON"))}
 QUEUES = [
     "apscheduler_jobs.py",
     "celery_tasks.py",
     "channels_layers.py",
     "dramatiq_actors.py",
+    "dramatiq_queue.py",
     "huey_tasks.py",
     "rq_jobs.py",
 ]

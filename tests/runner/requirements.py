@@ -26,6 +26,8 @@ def missing_requirements():
         "root": os.geteuid() == 0,
         **{f"redis-server {release}": find_redis(release) for release in ("7.0", "7.4", "8.8")},
         "php-predis": Path("/usr/share/php/Predis").exists(),
+        "php-symfony-cache": Path("/usr/share/php/Symfony/Component/Cache").exists(),
+        "php-redis": _succeeds("php", "--ri", "redis"),
         "the full git history": all(_succeeds("git", "cat-file", "-e", commit) for commit in COMMITS.values()),
         "mount, network and time namespaces": _succeeds("unshare", "--mount", "--net", "--time", "true"),
         "user namespaces": _succeeds("unshare", "--map-user=nobody", "true"),

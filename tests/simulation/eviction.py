@@ -29,7 +29,11 @@ DECLARATIONS = (
     "UNSET cache_exempt_keys maxmemory_policy",
     "UNSET cache_keys cache_databases",
 )
-"""In any order, these cover no key of the other workloads."""
+POLICIES = (
+    *(f"SET cache_policy {policy}" for policy in ("volatile-lru", "volatile-ttl", "allkeys-lfu")),
+    "SET maxmemory_policy volatile-ttl",
+)
+"""In any order, these and DECLARATIONS cover no key of the other workloads."""
 WRITE_TWICE = "redis.call('SET',KEYS[1],ARGV[1])redis.call('SET',KEYS[2],ARGV[1])return(redis.call('EXISTS',KEYS[1]))"
 
 
@@ -67,7 +71,9 @@ class Declarer(SynchronousClient):
         super().__init__("declarer", checks, checks.world.options.safety_ms / 40)
 
     def _act(self) -> None:
-        self._ask(f"CONFIG CLUSTER{self.random.choice(DECLARATIONS)}", self.rest)
+        node = self._host.node
+        has_policies = node is not None and node.applier.keyspace.version >= versions.CACHE_POLICIES
+        self._ask(f"CONFIG CLUSTER{self.random.choice(DECLARATIONS + POLICIES * has_policies)}", self.rest)
 
 
 def _is_declared(settings: dict[bytes, bytes], database: int, key: bytes, has_ttl: bool) -> bool:
@@ -76,11 +82,10 @@ def _is_declared(settings: dict[bytes, bytes], database: int, key: bytes, has_tt
 
     if key == RECEIPTS or any(fnmatchcase(key, pattern) for pattern in words(b"cache_exempt_keys")):
         return False
-    return (
-        words(b"maxmemory_policy") in ([b"allkeys-lru"], *[[b"volatile-lru"]] * has_ttl)
-        or b"%d" % database in words(b"cache_databases")
-        or any(fnmatchcase(key, pattern) for pattern in words(b"cache_keys"))
-    )
+    policies = words(b"maxmemory_policy")
+    if b"%d" % database in words(b"cache_databases") or any(fnmatchcase(key, each) for each in words(b"cache_keys")):
+        policies += words(b"cache_policy") or [b"allkeys-lru"]
+    return any(each.startswith(b"allkeys") or (has_ttl and each.startswith(b"volatile")) for each in policies)
 
 
 class Evictions:

@@ -1,6 +1,7 @@
 """Suggests which keys to declare as cache, for a source that evicts.
 
-The source's own policy would also cover its jobs and locks, so the advice names only what looks like a cache.
+Safety: The advice covers no key that the source's own policy keeps. Names and types only narrow it, so that it leaves
+out the jobs and locks that the source may evict too.
 """
 
 from __future__ import annotations
@@ -9,50 +10,78 @@ import re
 import shlex
 from collections import Counter
 
-from kvclient.migration.pieces import LIST, NO_EXPIRY, STREAM, STRING
+from kvclient.job_libraries import library_of
+from kvclient.lock_names import exemption_for
+from kvclient.migration.pieces import LIST, NO_EXPIRY, STREAM, STRING, ZSET
 
-_CACHE_PREFIX = re.compile(rb"[\w.-]{0,40}cache[\w.-]{0,20}?[:/_]|:\d{1,4}:|views/", re.IGNORECASE)
+_CACHE_PREFIX = re.compile(rb"[\w.-]{0,40}cache[\w.-]{0,20}?[:/_]|:\d{1,4}:|views/", re.IGNORECASE | re.ASCII)
 """A prefix that says so, Django's default prefix, or that of Rails' fragments."""
-# kvnode/node/commands/cache_preview.py has a copy of these three patterns, and a test compares them.
-JOB_COLLECTIONS = re.compile(rb"(?:^|:)(?:rq:|bull:|huey\.|_kombu\.|(?:unacked|queues|schedule|retry)$)|:marker$")
-"""The hashes and sets of job libraries, which exist even while their queues are empty."""
-JOB_STRINGS = re.compile(rb"(?:^|:)celery-task-meta-|:stalled-check$")
-LOCKS_AND_LOGINS = re.compile(rb"(?<![a-z])(?:red)?(lock|mutex|sess(?:ion)?|SESSION)s?(?![a-z]|\.cached_db)")
-"""Django's `cached_db` logins may be evicted, because its database has them too."""
+_PREFIX = re.compile(rb"[!-~]{1,40}?[:/]")
 PREFIXES_MAX = 1000
 SUGGESTED_MAX = 5
+LISTED_MAX = 10
 
 
 class CacheAdvice:
-    def __init__(self) -> None:
-        self._prefixes: Counter[bytes] = Counter()
-        self._is_all_cache: dict[int, bool] = {}  # for each database, whether all its keys look like cached values
-        self._kept_words: set[str] = set()
-        self._has_queues = False
+    def __init__(self, policy: str) -> None:
+        """`policy` is the source's."""
+        self.policy = policy
+        self._prefixes: Counter[tuple[int, bytes]] = Counter()  # of the keys that the source may evict, by database
+        self._cache_prefixes: Counter[bytes] = Counter()
+        self._job_prefixes: set[bytes] = set()  # those of the cache prefixes that have queues too
+        self._unclear_databases: set[int] = set()
+        self._exemptions: set[bytes] = set()
+
+    def may_evict(self, expires_ms: int) -> bool:
+        """Return whether the source's policy covers a key."""
+        return expires_ms != NO_EXPIRY or self.policy.startswith("allkeys")
 
     def examine_key(self, db: int, key: bytes, type: bytes, expires_ms: int) -> None:
-        of_jobs = JOB_STRINGS if type == STRING else JOB_COLLECTIONS
-        is_of_jobs = type in (LIST, STREAM) or of_jobs.search(key) is not None
-        prefix = None if is_of_jobs else _CACHE_PREFIX.match(key)
-        if prefix and (len(self._prefixes) < PREFIXES_MAX or prefix[0] in self._prefixes):
-            self._prefixes[prefix[0]] += 1
-        if kept := LOCKS_AND_LOGINS.search(key):
-            self._kept_words.add(kept[1].decode())
-        is_cached = prefix is not None or (type == STRING and expires_ms != NO_EXPIRY and not is_of_jobs and not kept)
-        self._is_all_cache[db] = self._is_all_cache.get(db, True) and is_cached
-        self._has_queues |= is_of_jobs
+        named = _CACHE_PREFIX.match(key)
+        if named and len(self._cache_prefixes) >= PREFIXES_MAX and named[0] not in self._cache_prefixes:
+            named = None
+        # A queue that stays may hold only the ids of jobs, whose own keys look like cached values.
+        if type in (LIST, STREAM) or (type == ZSET and expires_ms == NO_EXPIRY) or library_of(key):
+            self._unclear_databases.add(db)
+            self._job_prefixes.update([named[0]] if named else ())
+        if named:
+            self._cache_prefixes[named[0]] += self.may_evict(expires_ms)
+        if not self.may_evict(expires_ms):
+            return
+        if exemption := exemption_for(key):
+            self._exemptions.add(exemption)
+        if not named and (type != STRING or expires_ms == NO_EXPIRY or exemption):
+            self._unclear_databases.add(db)
+        place = db, (named or _PREFIX.match(key) or [b""])[0]
+        self._prefixes[place if len(self._prefixes) < PREFIXES_MAX or place in self._prefixes else (db, b"")] += 1
 
-    def command(self, policy: str) -> str:
-        """Return the command that declares the cache, with a placeholder if the keys do not show what it is."""
-        if self._prefixes:
-            prefixes = sorted(prefix for prefix, _ in self._prefixes.most_common(SUGGESTED_MAX))
-            words = ["cache_keys", " ".join(f"{prefix.decode()}*" for prefix in prefixes)]
-        elif databases := sorted(db for db, is_cache in self._is_all_cache.items() if is_cache):
+    def command(self) -> str:
+        """Return the command that declares the cache, or "" if the keys do not show what it is."""
+        prefixes = [
+            each for each, keys in self._cache_prefixes.most_common() if keys and each not in self._job_prefixes
+        ]
+        if prefixes:
+            words = ["cache_keys", " ".join(f"{prefix.decode()}*" for prefix in sorted(prefixes[:SUGGESTED_MAX]))]
+        elif databases := sorted({db for db, _ in self._prefixes} - self._unclear_databases):
             words = ["cache_databases", " ".join(map(str, databases))]
-        elif self._has_queues:
-            words = ["cache_keys", "PREFIX*"]
         else:
-            words = ["maxmemory_policy", "volatile-lru" if policy.startswith("volatile") else "allkeys-lru"]
-        if self._kept_words:
-            words += ["cache_exempt_keys", " ".join(f"*{word}*" for word in sorted(self._kept_words))]
+            return ""
+        if self.policy not in ("allkeys-lru", "allkeys-random"):
+            words += ["cache_policy", self.policy]
+        if self._exemptions and prefixes:
+            words += ["cache_exempt_keys", b" ".join(sorted(self._exemptions)).decode()]
         return shlex.join(["kvnode", "config", "set", *words])
+
+    def text(self) -> str:
+        if command := self.command():
+            return f"If the application can lose these keys, run `{command}`"
+        places = [
+            f"{prefix.decode()}* ({keys:,}{f' in database {db}' if db else ''})"
+            for (db, prefix), keys in self._prefixes.most_common(LISTED_MAX)
+        ]
+        listing = ", ".join(places) + " and others" * (len(self._prefixes) > LISTED_MAX)
+        policy = f", with cache_policy {self.policy}" if self.policy.startswith("volatile") else ""
+        return (
+            f"The keys do not show which of them are cache. The source may evict {listing or 'none of them now'}. "
+            f"Declare those that the application can lose in cache_keys or cache_databases{policy}"
+        )

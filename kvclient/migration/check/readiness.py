@@ -105,9 +105,10 @@ class Readiness:
         self.libraries = self.dataset_bytes = 0
         self.report = Report(self._note)
         self.queues = QueueFinder({} if cluster is None else cluster.info)
-        self._cache, self._cache_advice = DeclaredCache({} if cluster is None else cluster.info), CacheAdvice()
+        self._cache = DeclaredCache({} if cluster is None else cluster.info)
+        self._cache_advice: CacheAdvice | None = None  # if the source may evict keys
         self._cache_bytes = 0  # the part of `dataset_bytes` that the cluster may evict
-        self._policy, self._evicted = "", 0  # the source's, if it may evict keys
+        self._evicted = self._newly_evictable = 0  # keys that the source has evicted, and that only the cluster may
         self._lock = Lock()  # The source is read in another thread.
         self._target = of_this_release() if cluster is None else of_cluster(cluster, self.report)
 
@@ -190,7 +191,7 @@ class Readiness:
         if "maxmemory_policy" not in info:
             self.report.cannot_check("eviction", f"whether {server.name} evicts keys; allow INFO, or see its metrics")
         elif info.get("maxmemory") and (policy := info["maxmemory_policy"]) != "noeviction":
-            self._policy, self._evicted = policy, self._evicted + info.get("evicted_keys", 0)
+            self._cache_advice, self._evicted = CacheAdvice(policy), self._evicted + info.get("evicted_keys", 0)
         text = server.ask(0, b"INFO", b"modules")
         modules = re.findall(rb"^module:name=([^,]+)", text, re.MULTILINE) if isinstance(text, bytes) else []
         if names := b", ".join(name for name in modules if name != b"lua").decode(errors="replace"):
@@ -255,16 +256,24 @@ class Readiness:
 
     def _examine_eviction(self) -> None:
         """The keys must have been read, because they show what the cache is."""
-        if not self._policy or self._cache_bytes or (self._cache.is_declared and not self.keys):
+        if self._cache_advice is None:
+            return
+        policy = self._cache_advice.policy
+        if self._newly_evictable:
+            self.report.warn(
+                f"the cluster's cache covers {self._newly_evictable:,} keys without a TTL, which the source keeps "
+                f"({policy}). To keep them, run `kvnode config set cache_policy {policy}`, and use no allkeys-* policy"
+            )
+        if self._cache_bytes or (self._cache.is_declared and not self.keys):
             return
         advice = (
-            "kvnode evicts only keys that are declared as cache, and otherwise refuses writes when it is full. If the "
-            f"application can lose these keys, run `{self._cache_advice.command(self._policy)}`"
+            "kvnode evicts only keys that are declared as cache, and otherwise refuses writes when it is full. "
+            + self._cache_advice.text()
         )
         if self._evicted:
-            self._add("eviction", f"the source has evicted {self._evicted:,} keys ({self._policy}); {advice}")
+            self._add("eviction", f"the source has evicted {self._evicted:,} keys ({policy}); {advice}")
         else:
-            self.report.warn(f"the source may evict keys ({self._policy}), but has not done so; {advice}")
+            self.report.warn(f"the source may evict keys ({policy}), but has not done so; {advice}")
 
     def _examine_key(
         self, db: int, key: bytes, type: bytes, expires_ms: int, pieces: Iterable[Any], length: int | None
@@ -285,9 +294,10 @@ class Readiness:
         self.queues.examine_key(db, key, type)
         size = footprint.total(key, expires_ms, length)
         self.dataset_bytes += size
-        if self._cache.covers(db, key, has_ttl=expires_ms != NO_EXPIRY):
+        if is_cache := self._cache.covers(db, key, has_ttl=expires_ms != NO_EXPIRY):
             self._cache_bytes += size
-        if self._policy:
+        if self._cache_advice is not None:
+            self._newly_evictable += is_cache and not self._cache_advice.may_evict(expires_ms)
             self._cache_advice.examine_key(db, key, type, expires_ms)
         if len(key) > (limit := self._target.settings["key_bytes_max"]):
             excess = f"its name has {len(key):,} bytes, but key_bytes_max is {limit:,}"

@@ -17,6 +17,7 @@ class DeclaredCache:
             str(info.get(name, "")).split() for name in ("cache_databases", "cache_keys", "cache_exempt_keys")
         )
         self._scope = str(info.get("maxmemory_policy", "")).partition("-")[0]
+        self._needs_ttl = str(info.get("cache_policy", "")).startswith("volatile")
         self._databases = set(map(int, databases))
         self._keys = compile_patterns(keys) if keys else None
         self._exempt = compile_patterns(exempt) if exempt else None
@@ -26,4 +27,5 @@ class DeclaredCache:
         if self._exempt and self._exempt.fullmatch(key):
             return False
         is_by_policy = self._scope == "allkeys" or (self._scope == "volatile" and has_ttl)
-        return is_by_policy or db in self._databases or bool(self._keys and self._keys.fullmatch(key))
+        is_named = db in self._databases or bool(self._keys and self._keys.fullmatch(key))
+        return is_by_policy or (is_named and (has_ttl or not self._needs_ttl))

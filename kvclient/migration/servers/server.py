@@ -333,6 +333,9 @@ class Server:
             self._check_identity(address, info)
             if "kvnode_version" in info:
                 connection.exchange(INTRODUCTION, 1)
+                if info.get("cache_databases", "") != "":  # Until then, maxmemory_policy was that of database 0.
+                    [text] = connection.exchange(pack((b"INFO",)), 1)
+                    info = info if isinstance(text, ErrorReply) else parse_info(text)
         except BaseException as error:
             if connection is not None:
                 connection.close()

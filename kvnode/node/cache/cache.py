@@ -41,7 +41,7 @@ class Cache:
     def has(self, number: int, key: bytes) -> bool:
         """Return whether a key is a cache key, or would be one if it existed."""
         rules = self.rules
-        has_ttl = rules.is_volatile and self._keyspace.database(number).expiries.time_of(key) > 0
+        has_ttl = rules.needs_ttls and self._keyspace.database(number).expiries.time_of(key) > 0
         return rules.covers(number, key, has_ttl)
 
     def memory(self) -> int:

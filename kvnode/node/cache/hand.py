@@ -23,7 +23,7 @@ def lap(keyspace: KeySpace, rules: CacheRules) -> Iterator[tuple[int, list[bytes
     A lap has every cache key that exists from its start to its end, except those that the sorted index still lacks."""
     for number in sorted(keyspace.databases):
         is_whole = number in rules.databases
-        if is_whole or rules.is_volatile:
+        if is_whole or number in rules.volatile_databases:
             for keys in _by_partition(keyspace, number, is_whole):
                 yield number, keys
         for prefix in [] if is_whole else rules.prefixes:

@@ -26,28 +26,41 @@ def _parsed(settings: Mapping[str, object]) -> dict[str, str]:
 class CacheRules:
     """A declaration of cache keys.
 
-    Unless it is exempt, a key is covered if it is in one of `databases`, matches a pattern, or has a TTL while
-    `is_volatile` is set. A key that matches a pattern starts with exactly one of `prefixes`."""
+    Unless it is exempt, a key is covered if it is in one of `databases`, or has a TTL in one of `volatile_databases`,
+    or matches a pattern. With `patterns_need_ttl`, that last one must have a TTL too. A key that matches a pattern
+    starts with exactly one of `prefixes`. `orders` has the endings of the policies in effect, such as "ttl"."""
 
     def __init__(self, settings: Mapping[str, object]) -> None:
         """`settings` are the cluster settings, or the fields of INFO."""
         self.values = values = _parsed(settings)
-        policy, patterns = values.get("maxmemory_policy", ""), key_patterns(values.get("cache_keys", ""))
-        self.databases = {int(word) for word in values.get("cache_databases", "").split()}
-        if policy.startswith("allkeys"):
-            self.databases = set(range(DATABASES))
-        self.is_volatile = policy.startswith("volatile")
+        patterns = key_patterns(values.get("cache_keys", ""))
+        self._named = {int(word) for word in values.get("cache_databases", "").split()}
+        self._policy = values.get("maxmemory_policy", "noeviction")
+        self._cache_policy = values.get("cache_policy", "allkeys-lru")
+        self.patterns_need_ttl = self._cache_policy.startswith("volatile")
+        policies = [self.policy_of(number) for number in range(DATABASES)]
+        self.databases = {number for number, each in enumerate(policies) if each.startswith("allkeys")}
+        self.volatile_databases = {number for number, each in enumerate(policies) if each.startswith("volatile")}
+        self.orders = {each.partition("-")[2] for each in [*policies, *[self._cache_policy] * bool(patterns)]}
+        self.needs_ttls = bool(self.volatile_databases) or self.patterns_need_ttl
         self.prefixes: list[bytes] = []
         for prefix in sorted([literal_prefix(pattern) for pattern in patterns]):
             if not self.prefixes or not prefix.startswith(self.prefixes[-1]):
                 self.prefixes.append(prefix)
-        self.is_declared = bool(self.databases or self.prefixes or self.is_volatile)
+        self.is_declared = bool(self.databases or self.prefixes or self.volatile_databases)
         self._patterns = PatternSet(patterns)
         exempt = key_patterns(values.get("cache_exempt_keys", ""))
         self._exempt = PatternSet(exempt) if exempt else None
 
+    def policy_of(self, number: int) -> str:
+        """Return the policy of a database, apart from patterns. Of two policies, one that covers all keys applies."""
+        is_own = number in self._named and not self._policy.startswith("allkeys")
+        return self._cache_policy if is_own else self._policy
+
     def covers(self, number: int, key: bytes, has_ttl: bool) -> bool:
-        if not (number in self.databases or (self.is_volatile and has_ttl) or self._patterns.matches(key)):
+        # Safety: Under a volatile policy, applications keep a key by giving it no TTL.
+        is_by_database = number in self.databases or (has_ttl and number in self.volatile_databases)
+        if not (is_by_database or ((has_ttl or not self.patterns_need_ttl) and self._patterns.matches(key))):
             return False
         # Safety: Receipts hold jobs, and temporary keys hold the progress of an import or a recovery.
         if key == RECEIPTS or key.find(TEMPORARY) >= 0:

@@ -23,6 +23,12 @@ def key_memory(db: Database, key: bytes) -> int:
     return memory_of(value) + key_overhead(key, db.expiries.time_of(key) > 0)
 
 
+def places_of(db: Database, prefix: bytes) -> tuple[int, int]:
+    """Return where the keys with a prefix start and stop in the sorted index."""
+    end = end_of(prefix)
+    return db.index.bisect_left(prefix), len(db.index) if end is None else db.index.bisect_left(end)
+
+
 def cache_memory(keyspace: KeySpace, rules: CacheRules) -> int:
     return sum([min(db.memory, _in_database(number, db, rules)) for number, db in keyspace.databases.items()])
 
@@ -34,17 +40,17 @@ def _in_database(number: int, db: Database, rules: CacheRules) -> int:
         # A sample misses one huge key, such as an exempt queue. That key must count as other data, not as cache.
         sample = _sample(db)
         return _scaled(db, [key for key in sample if rules.covers(number, key, False)], sample, db.count)
-    total = 0
-    if rules.is_volatile:
+    total, is_volatile = 0, number in rules.volatile_databases
+    if is_volatile:
         sample = _sample(db.expiries)
         total += _scaled(db, [key for key in sample if rules.covers(number, key, True)], sample, db.expiries.count)
     for prefix in rules.prefixes if db.count else []:
-        end = end_of(prefix)
-        first, stop = db.index.bisect_left(prefix), len(db.index) if end is None else db.index.bisect_left(end)
+        first, stop = places_of(db, prefix)
         stride = 1 + (stop - first) * len(rules.prefixes) // SAMPLE_KEYS
         sample = [db.index[at] for at in range(first, stop, stride)]
-        uncounted = [key for key in sample if not (rules.is_volatile and db.expiries.time_of(key))]
-        total += _scaled(db, [key for key in uncounted if rules.covers(number, key, False)], sample, stop - first)
+        uncounted = [key for key in sample if not (is_volatile and db.expiries.time_of(key))]
+        chosen = [key for key in uncounted if rules.covers(number, key, db.expiries.time_of(key) > 0)]
+        total += _scaled(db, chosen, sample, stop - first)
     return total
 
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from kvnode import versions
 from kvnode.config import layers
-from kvnode.config.cache_settings import CACHE_SETTINGS, NO_EVICTION_YET
+from kvnode.config.cache_settings import CACHE_SETTINGS, NO_CACHE_POLICY_YET, NO_EVICTION_YET
 from kvnode.config.members import ConfigError
 from kvnode.config.settings import SETTINGS
 from kvnode.node.commands.host import WORDS_MAX, Host, NodeHost
@@ -105,6 +105,9 @@ def _set(store: Evaluation, args: Command) -> Reply:
         # Safety: A declaration leads to EVICT entries, which release 0.5.0 cannot apply.
         if store.keyspace.version < versions.EVICTION and values[name] != SETTINGS[name].default:
             raise CommandError(f"ERR {name}: {NO_EVICTION_YET}")
+    # Safety: A leader of release 0.6.0 would ignore this setting, and evict the keys that it keeps.
+    if "cache_policy" in values and store.keyspace.version < versions.CACHE_POLICIES:
+        raise CommandError(f"ERR cache_policy: {NO_CACHE_POLICY_YET}")
     return _log(store, values)
 
 
@@ -137,7 +140,10 @@ def parse_pairs(words: Command, subcommand: str) -> dict[str, str]:
 def _unset(store: Evaluation, args: Command) -> Reply:
     """After a rollback, the log may have a setting that only the later release knows."""
     logged = {name.encode(): name for name in config_in(store.keyspace.settings)}
-    return _log(store, {logged.get(word) or _name(word): None for word in args[1:]})
+    names = [logged.get(word) or _name(word) for word in args[1:]]
+    if store.keyspace.version < versions.CACHE_POLICIES:
+        names = [name for name in names if name != "cache_policy"]  # It cannot have been set.
+    return _log(store, dict.fromkeys(names))
 
 
 @command(

@@ -8,10 +8,11 @@ from typing import Final
 
 from kvnode import versions
 from kvnode.config.cache_settings import NO_EVICTION_YET, POLICIES
-from kvnode.config.config import CHANGEABLE, ConfigError
-from kvnode.config.layers import CLUSTER_SETTINGS, override
+from kvnode.config.config import CHANGEABLE, Config, ConfigError
+from kvnode.config.layers import CLUSTER_SETTINGS, override, parse_values
 from kvnode.config.members import parse_new_addresses
 from kvnode.config.settings import ACCESS_SETTINGS
+from kvnode.node.cache.rules import CacheRules
 from kvnode.node.commands import log_settings, sentinel, thresholds
 from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import WORDS_MAX, Host, NodeHost
@@ -72,7 +73,7 @@ def replicated(host: NodeHost, session: Session, name: str, args: Command) -> Co
     if name == "CONFIG|SET":
         return [cluster_settings.SET, args[3]] if len(args) == 4 else None
     try:
-        return [cluster_settings.GET, *[word for pair in _matching(host, args).items() for word in pair]]
+        return [cluster_settings.GET, *[word for pair in _matching(host, session, args).items() for word in pair]]
     except CommandError:
         return None  # The handler reports it.
 
@@ -81,16 +82,26 @@ def replicated(host: NodeHost, session: Session, name: str, args: Command) -> Co
 def config_get(host: Host, session: Session, args: Command) -> Reply:
     if names_cluster_setting("CONFIG|GET", args):
         host.cluster_settings()  # Leaving out an unknown value would say that notifications are off.
-    return dict(_matching(host, args).items())
+    return dict(_matching(host, session, args).items())
 
 
-def _matching(host: Host, args: Command) -> dict[bytes, bytes]:
+def _policy_for(config: Config, session: Session) -> str:
+    """Safety: Symfony stores its tags in keys that it expects to stay, unless the policy says that they may not."""
+    return (
+        CacheRules(config.layers.cluster).policy_of(session.database)
+        if config.cache_databases
+        else config.maxmemory_policy
+    )
+
+
+def _matching(host: Host, session: Session, args: Command) -> dict[bytes, bytes]:
     context = host.context()
     size, limit = sum(map(len, args[2:])), context.config.pattern_bytes_max
     if size > limit:
         text = f"ERR the patterns are too long ({size} bytes in total, the limit is {limit}: pattern_bytes_max)"
         raise CommandError(text + RAISE_IT)
     settings = info.settings(context.config) | thresholds.values(context.config) | log_settings.values(context.config)
+    settings[b"maxmemory-policy"] = _policy_for(context.config, session).encode()
     with suppress(CommandError):
         settings[events.SETTING] = host.cluster_settings().get(events.SETTING, b"")
     wanted = {pattern.lower() for pattern in args[2:]}
@@ -154,6 +165,8 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
                 raise ConfigError([reason])
         if "log_level" in new_fields:
             wanted["log_level"] = str(new_fields.pop("log_level"))
+        if "maxmemory" in wanted and not _has_all_rights(session):
+            _check_not_lowered(config, parse_values(wanted)["maxmemory"])
         override(config, wanted)
     except ConfigError as error:
         raise CommandError(f"ERR CONFIG SET failed - {'; '.join(error.faults)}") from None
@@ -161,6 +174,13 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
     config.encoding_thresholds.update(new_thresholds)
     host.apply_settings()
     return OK
+
+
+def _check_not_lowered(config: Config, maxmemory: int) -> None:
+    """Safety: A lower limit evicts other users' keys. A node that has not read its log may have a cache."""
+    may_have_cache = not config.layers.has_read_log or CacheRules(config.layers.cluster).is_declared
+    if may_have_cache and maxmemory and not 0 < config.maxmemory <= maxmemory:
+        raise CommandError("NOPERM a lower maxmemory evicts the cache of all users, so it needs a user with all rights")
 
 
 def _why_not_policy(host: Host, session: Session, args: Command, policy: str) -> CommandError:
@@ -204,6 +224,12 @@ def info_(host: Host, session: Session, args: Command) -> Reply:
     sections = {**host.sections(wanted), "Security": host.security_fields()}
     sections = {title: host.baseline.subtract_from(fields) for title, fields in sections.items()}
     sections["Replication"] = info.replication(host.reported_role(session))
+    # The tools ask in database 0, and work out from the settings themselves which keys are cache.
+    if session.database or not session.wants_errors:
+        policy = _policy_for(host.context().config, session)
+        sections["Memory"] = (
+            (name, policy if name == "maxmemory_policy" else each) for name, each in sections["Memory"]
+        )
     if isinstance(host, NodeHost):
         rights = session.login.permissions
         queues = host.waiters.protection.info_fields(rights)

@@ -2,7 +2,8 @@
 
 A *hand* passes all cache keys in each *lap*, as in the CLOCK algorithm. It lowers the use count of each key, and evicts
 one whose count is 0. It moves after each turn's commands, so evictions share their record. A write that still finds no
-room moves the hand itself, on its turn's budget. docs/internals/design/eviction.md has the reasons.
+room moves the hand itself, on its turn's budget. Among popular keys, and always under `volatile-ttl`, it evicts from a
+sample of the whole cache instead. docs/internals/design/eviction.md has the reasons.
 
 Safety: Keys are evicted only between commands, so no script or transaction sees a key vanish.
 """
@@ -13,18 +14,17 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from kvnode.node.cache.hand import lap
+from kvnode.node.cache.pool import VISIT_BYTES_SHIFT, Pool
 from kvnode.node.context import NodeContext
 from kvnode.node.service.batches import Batches
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.store.use_counts import UseCounts
+from kvnode.store.use_counts import LFU_USES_MAX, USES_MAX, UseCounts
 
 TARGET_PERCENT: Final = 99
 VISITS_MAX = 1_000
 """The keys that the hand passes in one slice. It is not Final, so that tests can lower it."""
-VISIT_BYTES_SHIFT: Final = 8
-"""Each 256 bytes of a key's name count as another visit, because patterns take longer to match."""
 SPARED_MAX: Final = 64
-"""Each time the hand has spared this many keys in a row, one more use no longer protects a key."""
+"""Each time the hand has spared this many keys in a row, it evicts one from the pool."""
 REST_MS: Final = 1_000.0
 REST_MS_PER_VISIT: Final = 0.02
 """After a lap without a cache key, the hand rests until a write needs it, or for about twenty times the lap's work."""
@@ -47,6 +47,7 @@ class Eviction:
         self._batches = batches
         self._can_serve = can_serve
         self._rules, self._bytes_max, self._term = node.cache.rules, 0, -1  # what the state below is valid for
+        self._pool = Pool(node.keyspace, self._rules)
         self._ceiling = 0  # above the limit, the size up to which writes may go on
         self._lap: Iterator[tuple[int, list[bytes]]] | None = None
         self._number, self._position = 0, 0  # the hand's database, and its place in `_keys`
@@ -63,6 +64,9 @@ class Eviction:
         self._rules, self._bytes_max, self._term = rules, bytes_max, term
         self.is_on = rules.is_declared and bytes_max > 0
         self._keyspace.uses = (self._keyspace.uses or UseCounts()) if self.is_on else None
+        if self._keyspace.uses is not None:
+            self._keyspace.uses.uses_max = LFU_USES_MAX if "lfu" in rules.orders else USES_MAX
+        self._pool = Pool(self._keyspace, rules)
         self._ceiling = self._keyspace.memory - 1
         self._lap, self._keys, self._position = None, [], 0
         self._found_none, self._rest_until_ms = False, 0.0
@@ -122,9 +126,10 @@ class Eviction:
             if self._position < len(self._keys):
                 key = self._keys[self._position]
                 self._position += 1
-                visits += len(key) >> VISIT_BYTES_SHIFT
                 freed += self._visit(key, uses)
-            elif not self._advance():
+                visits += (len(key) >> VISIT_BYTES_SHIFT) + self._pool.visits
+                self._pool.visits = 0
+            elif not self._advance(uses):
                 break
         self._lap_visits += visits
         self._turn.budget -= 1 + visits // 2
@@ -141,19 +146,26 @@ class Eviction:
         if db.get(key) is None or not self._node.cache.has(self._number, key):
             return 0
         self._may_have_keys, self._rest_until_ms = True, 0.0
-        if uses.take(key) > self._spared // SPARED_MAX:
+        number = self._number
+        if self._pool.is_by_expiry:
+            number, key = self._pool.take(number, key, uses)
+        elif uses.take(key):
             self._spared += 1
-            return 0
+            if self._spared < SPARED_MAX:
+                return 0
+            number, key = self._pool.take(number, key, uses)
+        db = self._keyspace.database(number)
         self._spared, before = 0, db.memory
-        self._evaluation.evict(self._number, key)
+        self._evaluation.evict(number, key)
         return before - db.memory
 
-    def _advance(self) -> bool:
+    def _advance(self, uses: UseCounts) -> bool:
         """Fetch the next keys. Return False at the end of a lap."""
         if self._lap is None:
             self._found_none, self._limit.has_had_room = self._is_exhausted(), False
             self._may_have_keys = len(self._rules.prefixes) > 0 and self._merge_index(0)
             self._lap, self._lap_visits = lap(self._keyspace, self._rules), 0
+            uses.start_lap()
         step = next(self._lap, None)
         if step is not None:
             self._number, self._keys, self._position = step[0], step[1], 0

@@ -6,13 +6,11 @@ from contextlib import ExitStack
 
 import pytest
 
-from kvclient.migration.check.cache_advice import CacheAdvice
 from kvclient.migration.follow import following
 from kvclient.migration.follow.other_writers import Disturbed
-from kvclient.migration.pieces import LIST, NO_EXPIRY, STRING
 from tests.support.cli.running import output_of
 from tests.support.cluster.following import Move
-from tests.support.cluster.migration import FAR_MS, kvclient, nodes, redis_server
+from tests.support.cluster.migration import kvclient, nodes, redis_server
 
 
 @pytest.fixture
@@ -32,7 +30,7 @@ def test_the_printed_setting_removes_the_obstacles_and_the_import_keeps_the_othe
     code, found, _ = kvclient("import", old.url, "--check", "--json", *nodes(single))
     assert (code, sorted(found["obstacles"])) == (1, ["eviction", "memory"])
     command = re.search("`kvnode (.*)`", found["obstacles"]["eviction"]["examples"][0]["reason"])[1]
-    assert command == "config set cache_keys 'cache:*' cache_exempt_keys '*lock*'"
+    assert command == "config set cache_keys 'cache:*' cache_exempt_keys '*:lock*'"
     output_of(*shlex.split(command), *nodes(single))
     code, found, _ = kvclient("import", old.url, "--check", "--json", *nodes(single))
     assert [*found["obstacles"]] == ["verify"]
@@ -56,17 +54,11 @@ def test_follow_takes_no_eviction_for_another_writer(old, single, monkeypatch):
             follower.round()
 
 
-@pytest.mark.parametrize(
-    ("keys", "words"),
-    [
-        ([(0, b":1:views.x", STRING, FAR_MS), (0, b"celery", LIST, NO_EXPIRY)], "cache_keys ':1:*'"),
-        ([(1, b"a", STRING, FAR_MS), (0, b"celery-task-meta-1", STRING, FAR_MS)], "cache_databases 1"),
-        ([(0, b"a", STRING, FAR_MS), (0, b"jobs", LIST, NO_EXPIRY)], "cache_keys 'PREFIX*'"),
-        ([(0, b"sess:1", STRING, FAR_MS)], "maxmemory_policy volatile-lru cache_exempt_keys '*sess*'"),
-    ],
-)
-def test_the_advice_covers_no_queue(keys, words):
-    advice = CacheAdvice()
-    for key in keys:
-        advice.examine_key(*key)
-    assert advice.command("volatile-ttl") == f"kvnode config set {words}"
+def test_a_declaration_that_is_wider_than_the_sources_policy_gets_a_warning(old, single):
+    old.client().config_set("maxmemory-policy", "volatile-lru")
+    output_of("config", "set", "cache_databases", "0", *nodes(single))
+    _, found, _ = kvclient("import", old.url, "--check", "--json", *nodes(single))
+    assert "keys without a TTL, which the source keeps" in str(found["warnings"])
+    output_of("config", "set", "cache_policy", "volatile-lru", *nodes(single))
+    _, found, _ = kvclient("import", old.url, "--check", "--json", *nodes(single))
+    assert "which the source keeps" not in str(found["warnings"])

@@ -172,13 +172,14 @@ def test_the_past_returns_as_the_manual_says(tmp_path):
 def test_a_cache_is_declared_evicted_and_undeclared(tmp_path):
     by_database, by_pattern, undeclare = (block.strip() for block in blocks("docs/use/CACHE.md", "sh"))
     script = f"""
-        fill() {{ for n in $(seq 30); do echo SETRANGE $2$n 100000 x; done | kvclient --db $1 shell --fail; }}
+        pages() {{ for n in $(seq 30); do echo SETRANGE $1$n 100000 x; echo EXPIRE $1$n 3600; done; }}
+        fill() {{ pages $2 | kvclient --db $1 shell --fail; }}
         kvnode cluster > cluster.log &
         {WAIT_FOR_ALL}
-        kvclient set cache:lock held
+        kvclient set cache:lock:1 held --ex 3600
         {by_database.replace("1GiB", "1MiB")}; fill 15 page:
         {by_pattern}; fill 0 cache:
-        test "$(kvclient get cache:lock)" = held
+        test "$(kvclient get cache:lock:1)" = held
         {undeclare}; fill 0 cache:new: 2>&1 | grep OOM
     """
     run_script(tmp_path, script)

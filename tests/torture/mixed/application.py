@@ -31,7 +31,11 @@ COUNTERS = [COUNTER_PREFIX + b"%d" % number for number in range(8)]
 PUSHES = (("LPUSH", LIST), ("LPUSH", LIST), ("ZADD", SORTED_SET, 0))
 POPS = (("BRPOP", LIST, 1), ("BLPOP", LIST, 1), ("BZPOPMIN", SORTED_SET, 1))
 TRACKING_MODES = ((), (), ("BCAST", "PREFIX", COUNTER_PREFIX))
+CACHE_POLICIES = "allkeys-lru", "allkeys-lfu", "volatile-lru", "volatile-ttl"
+WRITE_PAGE = "redis.call('SETRANGE', KEYS[1], ARGV[1], 'x') if ARGV[2] then redis.call('EXPIRE', KEYS[1], ARGV[2]) end"
 PAGE_PREFIX, PAGES, PAGE_BYTES = b"page:", 16, 256 * 1024
+LASTING_PAGE = PAGE_PREFIX + b"0"
+"""Only this page has no TTL."""
 STEP_S = 0.03
 RECONNECT_S = 0.2
 WORK_S_MAX = 0.1
@@ -171,15 +175,16 @@ class Application:
     # Caches
 
     def _fill(self, connect: Connect, random: Random) -> None:
-        """Write pages, which a leader must evict, and change which of them are exempt. No write may get -OOM."""
+        """Write pages, which a leader must evict, and change the policy and the exemption. No write may get -OOM."""
         connection = connect()
-        connection.ask("CONFIG", "CLUSTERSET", "cache_exempt_keys", b"%b%d" % (PAGE_PREFIX, random.randrange(PAGES)))
+        exempt, policy = b"%b%d" % (PAGE_PREFIX, random.randrange(PAGES)), random.choice(CACHE_POLICIES)
+        connection.ask("CONFIG", "CLUSTERSET", "cache_exempt_keys", exempt, "cache_policy", policy)
         while not self._is_done.wait(3 * STEP_S):
             key = b"%b%d" % (PAGE_PREFIX, random.randrange(PAGES))
             try:
                 # The log holds only the last byte of the page.
                 evicted = key in self._pages and not connection.ask("EXISTS", key)
-                connection.ask("SETRANGE", key, PAGE_BYTES, "x")
+                connection.ask("EVAL", WRITE_PAGE, 1, key, PAGE_BYTES, *[10**8] * (key != LASTING_PAGE))
             except ConnectionError as error:
                 require(not str(error).startswith("OOM"), f"{key!r} got {error}")
                 raise

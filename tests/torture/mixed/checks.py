@@ -13,7 +13,7 @@ import redis
 from kvnode.store.commands.receipts import RECEIPTS
 from tests.support.cluster.harness import eventually
 from tests.torture.checks import FAULTS_SHOWN, Entries, require
-from tests.torture.mixed.application import COUNTERS, LIST, PAGE_PREFIX, RECORDED, SORTED_SET
+from tests.torture.mixed.application import COUNTERS, LASTING_PAGE, LIST, PAGE_PREFIX, RECORDED, SORTED_SET
 
 KEYLESS = {"NOOP", "CHECKPOINT", "IDENTITY", "VERSION", "MEMBERS", "SETTING", "SCRIPTLOAD"}
 
@@ -62,13 +62,16 @@ def check_feed(changes: Changes, entries: Entries) -> None:
 
 
 def check_evictions(entries: Entries) -> None:
-    """Check that only pages are evicted, apart from the one that is exempt at that point."""
-    exempt = b""
+    """Check that only pages are evicted, apart from those that the exemption or the policy keeps at that point."""
+    settings = {}
     for seq, entry in entries:
-        if tuple(entry[:2]) == ("SETTING", b"config:cache_exempt_keys"):
-            exempt = entry[2][1:]
+        settings |= {
+            each[1]: each[2][1:] for each in (entry[1] if entry[0] == "TX" else [entry]) if each[0] == "SETTING"
+        }
+        is_volatile = settings.get(b"config:cache_policy", b"").startswith(b"volatile")
+        kept = settings.get(b"config:cache_exempt_keys"), is_volatile and LASTING_PAGE
         for _, verb, key, *_ in _effects(entry):
-            require(verb != b"EVICT" or (key.startswith(PAGE_PREFIX) and key != exempt), f"seq {seq} evicts {key!r}")
+            require(verb != b"EVICT" or (key.startswith(PAGE_PREFIX) and key not in kept), f"seq {seq} evicts {key!r}")
 
 
 def check_copies(copies: Sequence[tuple[int, dict[bytes, bytes]]], entries: Entries) -> None:

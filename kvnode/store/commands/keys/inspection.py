@@ -6,6 +6,7 @@ from kvnode.reply import CommandError, Reply
 from kvnode.store.database import key_overhead
 from kvnode.store.execution.arguments import parse_int64, syntax_error
 from kvnode.store.execution.spec import command
+from kvnode.store.setting_names import CONFIG
 from kvnode.store.table import memory_of
 from kvnode.store.types.registry import type_of
 from kvnode.store.view import View
@@ -35,6 +36,8 @@ def idle_time(view: View, args: list[bytes]) -> Reply:
 def frequency(view: View, args: list[bytes]) -> Reply:
     if view.lookup(args[2]) is None:
         return None
+    if any(view.setting(CONFIG + name).endswith(b"-lfu") for name in (b"maxmemory_policy", b"cache_policy")):
+        raise CommandError("ERR kvnode does not track the access frequency of single keys, even under an LFU policy")
     raise CommandError(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching "
         "between policies at runtime LRU and LFU data will take some time to adjust."

@@ -1,5 +1,8 @@
 """What `kvnode config` shows before it declares a cache."""
 
+import re
+from itertools import product
+
 import pytest
 
 from kvnode.admin.errors import Failure
@@ -24,7 +27,7 @@ def test_the_preview_counts_the_keys_and_names_queues_and_locks(tools):
     assert "maxmemory is not set" in text
     text = run(tools, "config set cache_databases 0,3 maxmemory 1GiB --yes")
     assert r'can be lost: "jobs\x1b", "rq:queues", "empty" (database 3).' in text
-    assert "To keep them, set cache_exempt_keys '*lock* *session*'" in text
+    assert "To keep them, set cache_exempt_keys '*.session* lock*'" in text
     assert "maxmemory is not set" not in text
     assert "Clients of C wait for queues" in run(tools, "status")
     assert "cover 4 of" in run(tools, "config set cache_exempt_keys page:* --yes")
@@ -32,12 +35,44 @@ def test_the_preview_counts_the_keys_and_names_queues_and_locks(tools):
     assert "cover" not in run(tools, "config unset cache_keys cache_databases")
 
 
+def test_the_preview_describes_each_prefix_and_type_whatever_its_name(tools):
+    client = tools.cluster.client("A")
+    pipeline(client, [f"SET app:page:user{chr(97 + n % 26)}x:{n} 1 EX 100" for n in range(3000)])
+    pipeline(client, [f"SET app:auth:{letter * 32} 1 EX 100" for letter in "xyz"])
+    pipeline(client, ["SET app:busy:1 1", "SET app:busy:2 1 EX 100", "SADD app:tags:1 a", "SADD app:tags:2 a"])
+    text = run(tools, "config set cache_keys app:*")
+    assert re.search(r' 0 "app:auth:\*" string 3 0% [^"]+ "app:auth:[xyz]{12}\.\.\."', text)
+    assert '! 0 "app:busy:*" string 2 50% ' in text
+    assert '! 0 "app:tags:*" set 2 100% ' in text
+    assert "3 of the covered keys are not a string with a TTL" in text
+    assert "Symfony" in text
+    text = run(tools, "config set cache_policy volatile-random")
+    assert ("!" in text, "Symfony" in text) == (False, False)
+    assert "INFO says noeviction" in text
+    assert "eviction is not random" in text
+    assert "cover 3,007 of" in run(tools, "config unset cache_policy")
+
+
+def test_many_prefixes_are_merged_and_every_key_is_counted(tools):
+    words = ["".join(letters) for letters in product("ghijklmnop", repeat=3)]
+    pipeline(tools.cluster.client("A"), [f"SET {word}:{each}:x 1" for word in words[:450] for each in "gh"])
+    assert '! 0 "*" string 900 100% ' in run(tools, "config set cache_databases 0")
+
+
+@pytest.mark.parametrize("words", ["maxmemory_policy volatile-lru", "cache_databases 0 cache_policy volatile-lru"])
+def test_a_script_needs_yes_to_cover_what_may_be_the_data_of_a_queue_that_stays(tools, words):
+    jobs = [(f"SET tasks:job:{n} data EX 100", f"ZADD tasks:due {n} {n}") for n in range(100)]
+    pipeline(tools.cluster.client("A"), [each for job in jobs for each in job])
+    assert 'because they have no TTL: "tasks:due"' in " ".join(tools.refused(f"config set {words}").split())
+    assert '0 "tasks:job:*" string 100 0% ' in run(tools, f"config set {words} --yes")
+
+
 def test_a_script_does_not_drop_the_exemption_of_a_held_lock(tools):
     tools.cluster.client("A").ask("SET lock:1 held")
     tools.run("config set cache_databases 0 cache_exempt_keys *lock*,a*")
     text = " ".join(tools.refused("config set cache_exempt_keys a*,b*").split())
     assert "replaces the old one, and so drops '*lock*'" in text
-    assert "set cache_exempt_keys 'a* b* *lock*'" in text
+    assert "set cache_exempt_keys 'a* b* lock*'" in text
 
 
 @pytest.mark.parametrize("change", ["set cache_exempt_keys a*", "unset cache_exempt_keys"])

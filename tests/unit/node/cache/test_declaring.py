@@ -5,6 +5,8 @@ import pytest
 from kvclient.cluster.node_info import NodeInfo
 from kvnode.config.config import ConfigError, load
 from kvnode.diagnosis.memory import NO_LIMIT, cache_warnings, memory_warnings
+from kvnode.node.cache.rules import CacheRules
+from tests.support.info_fields import parse_info
 from tests.support.node.caching import LIMIT, declare, evicted, fill, pipeline, with_cache
 from tests.support.node.clients import info, info_fields
 from tests.support.node.secured import log_in, secured
@@ -34,6 +36,7 @@ def warnings(cluster):
         ("cache_exempt_keys", "lock[0-9*", "unclosed"),
         ("cache_exempt_keys", "lock\\", "backslash"),
         ("maxmemory_policy", "lru", "allkeys-lru"),
+        ("cache_policy", "noeviction", "volatile-lru"),
     ],
 )
 def test_a_bad_value_changes_nothing(name, value, reason):
@@ -65,6 +68,29 @@ def test_a_narrow_declaration_keeps_the_policy_that_job_libraries_check():
 
 
 @pytest.mark.parametrize("at", "AB")
+@pytest.mark.parametrize(
+    ("declaration", "inside", "outside"),
+    [
+        ("", "allkeys-lru", "noeviction"),
+        ("cache_policy volatile-ttl", "volatile-ttl", "noeviction"),
+        ("maxmemory_policy volatile-lru", "allkeys-lru", "volatile-lru"),
+        ("maxmemory_policy allkeys-lfu cache_policy volatile-lru", "allkeys-lfu", "allkeys-lfu"),
+    ],
+)
+def test_a_client_is_told_the_policy_of_its_database(at, declaration, inside, outside):
+    client = with_cache(f"cache_databases 0,15 {declaration}").client(at)
+    for db, policy in (0, inside), (1, outside), (15, inside):
+        _, text, pair = pipeline(client, [f"SELECT {db}", "INFO memory", "CONFIG GET maxmemory-policy"])
+        assert (parse_info(text)["maxmemory_policy"], pair[1].decode()) == (policy, policy)
+
+
+def test_released_tools_do_not_take_the_policy_of_database_0_for_that_of_the_cluster():
+    client = with_cache("cache_databases 0").client("A")
+    client.ask("CLIENT SETINFO LIB-NAME kvclient")
+    assert CacheRules(info_fields(client, "memory")).databases == {0}
+
+
+@pytest.mark.parametrize("at", "AB")
 def test_config_set_logs_the_policy(at):
     cluster = led_by("A", maxmemory=LIMIT)
     client = cluster.client(at)
@@ -86,6 +112,29 @@ def test_only_a_user_with_all_rights_changes_the_policy_or_sees_the_preview(rule
     assert "NOPERM" in str(pipeline(client, ["MULTI", "CONFIG SET maxmemory-policy allkeys-lru", "EXEC"]))
     assert client.ask("CONFIG CACHEKEYS 0 cache_databases 0").startswith("-NOPERM")
     assert client.ask("CONFIG SET maxmemory-policy noeviction") == b"OK"
+
+
+@pytest.mark.parametrize("at", "AB")
+def test_only_a_user_with_all_rights_lowers_the_limit_of_a_cache(at):
+    cluster = secured(b"user web on >web-pw ~shop:* &* +@all\nuser root on >root-pw ~* &* +@all\n")
+    web, root = log_in(cluster, at, "web"), log_in(cluster, at, "root")
+    assert pipeline(web, ["CONFIG SET maxmemory 100", "CONFIG SET maxmemory 0"]) == [b"OK"] * 2
+    assert root.wait_for("CONFIG CLUSTERSET cache_databases 1") == b"OK"
+    cluster.run(150)
+    assert web.ask("CONFIG SET maxmemory 1gb").startswith("-NOPERM")
+    assert root.ask("CONFIG SET maxmemory 1gb") == b"OK"
+    for requests in ["CONFIG SET timeout 5 MAXMEMORY 100"], ["MULTI", "CONFIG SET maxmemory 100", "EXEC"]:
+        assert "NOPERM" in str(pipeline(web, requests))
+    assert web.ask("CONFIG GET maxmemory")[1] == b"%d" % 2**30
+    assert pipeline(web, ["CONFIG SET maxmemory 2gb", "CONFIG SET maxmemory 0"]) == [b"OK"] * 2
+
+
+def test_cache_policy_is_not_logged_while_a_member_may_ignore_it():
+    cluster = led_by("A", cluster_version_max=5)
+    client = cluster.client("B")
+    assert "upgrade finish" in client.wait_for("CONFIG CLUSTERSET cache_databases 0 cache_policy volatile-lru")
+    assert client.wait_for("CONFIG CLUSTERUNSET cache_databases cache_policy") == b"OK"
+    assert "cache_policy" not in str(cluster.log("A"))
 
 
 def test_no_cache_is_declared_while_a_rollback_is_possible():

@@ -22,6 +22,10 @@ DECLARATIONS = [
     {"cache_keys": r"a* a:* c\xff* é*"},
     {"cache_keys": r"a\x20b* b:[0-4]?*", "cache_databases": "2"},
     {"cache_keys": "a:*", "maxmemory_policy": "volatile-lru"},
+    {"cache_keys": "a:*", "cache_databases": "2", "cache_policy": "volatile-ttl"},
+    {"cache_databases": "2", "maxmemory_policy": "volatile-lru"},
+    {"cache_databases": "2", "maxmemory_policy": "allkeys-lru", "cache_policy": "volatile-lru"},
+    {"cache_policy": "volatile-lru"},
     {"maxmemory_policy": "allkeys-random", "cache_exempt_keys": "a*"},
 ]
 each_declaration = pytest.mark.parametrize("settings", DECLARATIONS, ids=ascii)

@@ -40,6 +40,8 @@ def test_nothing_is_evicted_by_default():
         ("cache_keys c:* cache_exempt_keys *lock*", 3, "SET c:lock 1 EX 100"),
         ("cache_databases 15", 15, "SET c:lock 1 EX 100"),
         ("maxmemory_policy volatile-ttl", 0, "SET c:lock 1"),
+        ("cache_databases 0 cache_policy volatile-lru", 0, "SET c:lock 1"),
+        ("cache_keys c:* cache_policy volatile-ttl", 0, "SET c:lock 1"),
         ("maxmemory_policy allkeys-lfu cache_exempt_keys c:lock,jobs", 2, "SET c:lock 1"),
     ],
 )
