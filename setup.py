@@ -46,7 +46,7 @@ COMPILED = {
     "kvnode/node/peers": "catch_up_progress clocks commit_notices links peers record_validation tail wire",
     "kvnode/node/protocol": "checkpoints cluster forwarding peers repair",
     "kvnode/node/pubsub": "counts order subscriptions",
-    "kvnode/node/queues": "delays margin queues receipts replica_waits waiters workers",
+    "kvnode/node/queues": "delays disk_margin job_commands margin queues receipts replica_waits waiters workers",
     "kvnode/node/service": "active_expiry batches common_steps eviction executor follower leader long_writes pipelines "
     "read_queues reads receiver scheduler services transactions",
     "kvnode/node/sessions": "clearance client_pause clients deadlines gate intake logins memory parts placeholders "

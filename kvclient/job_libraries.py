@@ -102,7 +102,7 @@ BULLMQ = Library(
     schedules={"delayed": b"*:delayed", "repeat": b"*:repeat"},
     # Each job is also a hash, whose key ends with its id.
     jobs={"counter": b"*:id", "meta": b"*:meta", "active": b"*:active", "events": b"*:events"},
-    locks={"lock": b"*:lock", "stalled_check": b"*:stalled-check"},
+    locks={"lock": b"*:lock", "stalled": b"*:stalled", "stalled_check": b"*:stalled-check"},
     bookkeeping={},
     signals={"marker": b"*:marker", "limiter": b"*:limiter"},
     prefix=b"bull:",  # the option `prefix`, and a colon

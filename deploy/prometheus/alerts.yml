@@ -233,6 +233,15 @@ groups:
             A {{ $labels.library }} queue in database {{ $labels.db }} has grown to {{ $value }} jobs, and no worker
             takes them. Run `kvnode usage`, and start its workers or resume it.
 
+      - alert: KvnodeWorkersWaitForSpace
+        expr: max by (job, namespace, cluster) (kvnode_workers_wait_for_space) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Workers get no jobs, because their writes could fail. Delete keys, raise maxmemory or add disk space.
+            `kvnode status` says which is needed.
+
   - name: kvnode-security
     rules:
       - alert: KvnodeCertificateExpiring

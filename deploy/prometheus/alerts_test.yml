@@ -406,3 +406,15 @@ tests:
         exp_samples:
           - {labels: '{alertname="KvnodeQueueNotConsumed",cluster="bad",queue="down"}', value: 1}
           - {labels: '{alertname="KvnodeQueueNotConsumed",cluster="bad",queue="new"}', value: 1}
+
+  - name: workers wait for space, unlike those that wait only for a moment
+    interval: 30s
+    input_series:
+      - {series: 'kvnode_workers_wait_for_space{job="kvnode",cluster="bad",instance="a"}', values: 1x6}
+      - {series: 'kvnode_workers_wait_for_space{job="kvnode",cluster="bad",instance="b"}', values: 0x6}
+      - {series: 'kvnode_workers_wait_for_space{job="kvnode",cluster="ok",instance="a"}', values: 0 0 0 0 0 0 1}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="KvnodeWorkersWaitForSpace",cluster="bad"}', value: 1}

@@ -145,6 +145,9 @@ class NodeInfo:
     settings_overridden: Names = ()
     drain_when_full: bool = False
     jobs_wait_for: str = ""
+    worker_user: str = ""
+    undeclared_workers: int = 0
+    worker_writes_refused: int = 0
     unprotected_queues: str = ""
 
     # Security. Releases before 0.3.0 report none of these.

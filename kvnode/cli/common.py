@@ -106,6 +106,7 @@ PLACEHOLDERS = {
     "sentinel_service_name": "NAME",
     "tcp_keepalive": "SECONDS",
     "timeout": "SECONDS",
+    "worker_user": "NAME",
 }
 
 

@@ -426,6 +426,7 @@ _TEXTS: dict[str, Callable[[object], str]] = {
     "tls_clients": partial(parsing.parse_choice, TLS_CLIENT_MODES),
     "tls_client_certificates": partial(parsing.parse_choice, TLS_CLIENT_MODES),
     "tls_peers": partial(parsing.parse_choice, TLS_PEER_MODES),
+    "worker_user": parsing.parse_worker_user,
 }
 
 

@@ -34,6 +34,7 @@ CLUSTER_SETTINGS: Final = (
     "report_as_master",
     "sentinel_service_name",
     "value_bytes_max",
+    "worker_user",
 )
 """The settings that the log can hold. Code reads them on each use, or `apply_settings` passes them on.
 

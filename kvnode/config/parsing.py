@@ -134,6 +134,14 @@ def parse_service_name(value: object) -> str:
     return value
 
 
+def parse_worker_user(value: object) -> str:
+    if not isinstance(value, str) or not value.isprintable() or " " in value:
+        raise ValueError("must be the name of one user")
+    if value == "default":
+        raise ValueError("must not be default, which producers use too; create a user with `kvnode user add`")
+    return value
+
+
 def parse_key_patterns(value: object) -> str:
     """Return glob patterns, given as a list or separated by spaces or commas, as one line with spaces between them."""
     if isinstance(value, list) and all(isinstance(each, str) for each in value):

@@ -118,6 +118,9 @@ class Config:
     drain_when_full: int = _setting(
         0, "hand out jobs even while a full disk or maxmemory refuses their writes, which can lose them", 0, 1
     )
+    worker_user: str = _setting(
+        "", "user of the job workers, and of no producer; when space runs out, they wait instead of losing jobs"
+    )
     cpu_stay_ms: int = _setting(50, WITHOUT_EFFECT, 0, 1_000)
     huge_pages: int = _setting(1, "use transparent huge pages if the kernel allows it; 0 disables them", 0, 1)
     fsync_warn_ms: int = _setting(1_000, "log a warning if an fsync takes longer than this", 1, 600_000)

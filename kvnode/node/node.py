@@ -108,7 +108,7 @@ class Node:
         # A part is given those that were built before it, and reaches later ones through callbacks.
         listeners = SessionListeners(
             on_input_end=lambda session: self.services.on_input_end(session),
-            on_no_space=lambda session, commands: self.services.on_no_space(session, commands),
+            on_no_space=lambda session: self.services.on_no_space(session),
             on_held_done=lambda session: self.clients.on_held_done(session),
             on_unparsed_ready=lambda session: self.clients.intake.wake(session),
         )

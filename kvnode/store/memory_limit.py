@@ -20,6 +20,7 @@ from kvnode.store.host import EvaluationHost
 from kvnode.store.types.hashes import HASH
 
 OOM: Final = "OOM command not allowed when used memory > 'maxmemory'."
+PUSHES: Final = ("LPUSH", "RPUSH", "LPUSHX", "RPUSHX")
 OVERSHOOT_DIVISOR: Final = 8
 OVERSHOOT_VALUE_BYTES: Final = 16 * 1024 * 1024
 """A command may exceed the limit by this fraction of it, or by one value of up to this size if that is more."""
@@ -48,6 +49,10 @@ class MemoryLimit:
         self.refuses_script = False
         self.hides_jobs = False
         """Whether the pops in the current script find nothing, because its worker must not fetch a job."""
+        self.refuses_pushes = False
+        """Whether the current script may use the margin, but not for a new job."""
+        self.growth_max = -1
+        """What the current command may add at most, or -1 if only the margin limits it."""
         self.has_had_room = False
         """Whether a write was admitted without the margin, and may have added a cache key. Eviction resets this."""
         self.padding = 0
@@ -88,7 +93,8 @@ class MemoryLimit:
         """Begin a client's command, which may be a transaction or script. Raises CommandError if it is refused."""
         self._bytes_before, self.padding = self._contents.memory, 0
         self._contents.created_bytes = 0
-        self.was_exceeded = self._uses_margin = self.hides_jobs = False
+        self.was_exceeded = self._uses_margin = self.hides_jobs = self.refuses_pushes = False
+        self.growth_max = -1
         if not 0 < self.bytes_max < self._bytes_before:
             self._margin_start, self.has_had_room = 0, True
             return
@@ -103,13 +109,17 @@ class MemoryLimit:
         if spec.grows and self.was_exceeded:
             raise self.refusal(CommandError(OOM))
 
-    def admit_script_write(self, grows: bool) -> None:
-        """As in Redis, only a script's first write is refused, so that the script does not stop halfway."""
+    def admit_script_write(self, name: str, grows: bool) -> None:
+        """As in Redis, only a script's first write is refused, so that the script does not stop halfway.
+
+        A script that Redis would have refused, and that turns out to push a new job, is rolled back."""
         if grows and self.refuses_script:
             raise self.refusal(CommandError(OOM))
-        self.refuses_script = False
+        if self.refuses_pushes and name in PUSHES:
+            raise self.refusal(CommandAborted(OOM))
+        self.refuses_script, self.refuses_pushes = False, self.refuses_pushes and grows
 
-    def _receipt_bytes(self) -> int:
+    def receipt_bytes(self) -> int:
         receipts = self._contents.lookup(RECEIPTS)
         return HASH.extent(receipts)[1] if type(receipts) in HASH.classes else 0
 
@@ -118,11 +128,13 @@ class MemoryLimit:
 
         Receipts do not count, because they would keep a worker from recording a large job."""
         allowed = max((self._bytes_before if self._uses_margin else self.bytes_max) + self.margin, self._bytes_before)
+        if self.growth_max >= 0:
+            allowed = min(allowed, self._bytes_before + self.growth_max)
         used = max(self._contents.memory, self._bytes_before + self.padding + self._contents.created_bytes)
         if used > allowed and (ceiling := host.eviction_ceiling()):
             # A cache keeps the memory full, so a retry would fail too. The cache pays for the excess afterwards.
             allowed = ceiling + max(self.margin, min(self.bytes_max, self._contents.limits.transaction_bytes_max))
-        if used > allowed and used > allowed + self._receipt_bytes():
+        if used > allowed and used > allowed + self.receipt_bytes():
             raise self.refusal(CommandAborted(OOM))
 
     def refusal(self, error: CommandError) -> CommandError:

@@ -89,7 +89,7 @@ def _run(store: Evaluation, spec: CommandSpec, command: list[bytes], is_script: 
         if store.memory_limit.bytes_max and is_script and spec.kind is WRITE:
             if store.memory_limit.hides_jobs and spec.name in ("RPOPLPUSH", "ZPOPMIN"):
                 return [] if spec.name == "ZPOPMIN" else None
-            store.memory_limit.admit_script_write(spec.grows)
+            store.memory_limit.admit_script_write(spec.name, spec.grows)
         if spec.is_wide(command):
             return _all_or_nothing(store, _expire_and_evaluate(store, command))
         if store.keyspace.db.has_ttls:

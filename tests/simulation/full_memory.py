@@ -9,6 +9,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from kvnode import versions
 from tests.simulation.checks import Checks
 from tests.simulation.host import VALUE_BYTES_MAX, Host
 from tests.simulation.job_clients import LIST, SORTED_SET, JobWorker, SynchronousClient
@@ -52,13 +53,27 @@ class WritingWorker(JobWorker):
 
 
 class Cleaner(SynchronousClient):
-    """Deletes the results now and then. After the faults, it also sets a limit that any queue exceeds."""
+    """Deletes the results now and then, and declares or undeclares the user of every second worker.
+
+    After the faults, it sets a limit that any queue exceeds."""
 
     def __init__(self, checks: Checks) -> None:
         super().__init__("cleaner", checks, checks.world.options.safety_ms / 3)
 
     def _act(self) -> None:
-        self._ask(f"DEL {RESULTS}", self.rest if self.world.is_faulty else self._lower_limit)
+        self._ask(f"DEL {RESULTS}", self._declare if self.world.is_faulty else self._lower_limit)
+
+    def _declare(self, reply: Any) -> None:
+        node = self._host.node
+        if (
+            node is None
+            or node.applier.keyspace.version < versions.WORKER_USER
+            or self.world.rolled_back_at is not None
+        ):
+            self.rest()
+        else:
+            change = self.random.choice(("SET worker_user worker", "SET worker_user worker", "UNSET worker_user"))
+            self._ask(f"CONFIG CLUSTER{change}", self.rest)
 
     def _lower_limit(self, reply: Any) -> None:
         self._ask("CONFIG CLUSTERSET maxmemory 1 drain_when_full 0", self._stop)
@@ -96,6 +111,7 @@ class JobsInFullMemory(Jobs):
         if growth > GROWTH_BYTES_MAX:
             raise Violation(f"S38 the data has grown from {start} to {size} with maxmemory {limit} [{host!r}]")
         self.world.count("turns in the margin", growth > 0)
+        self.world.count("turns in the margin with a worker_user", growth > 0 and node.config.worker_user != "")
         self.world.count("turns with a full margin", growth > VALUE_BYTES_MAX)
 
     def finish(self, has_converged: Callable[[], bool]) -> None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from math import ceil
 from pathlib import Path
 from shlex import quote
-from typing import Any
+from typing import Any, Literal
 
 from kvclient import KVError
 from kvclient.advice import Cause
@@ -21,6 +21,12 @@ from kvnode.config.settings import SETTINGS
 
 APP_USER = "app"
 TIMEOUTS = ("request_timeout_ms", "election_timeout_max_ms")
+NO_WORKER_USER = (
+    "the cluster has no worker_user; run `kvnode user add worker`, and then `kvnode config set worker_user worker`"
+)
+
+Process = Literal["worker", "producer", "other"]
+"""What the application does with job queues."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +47,9 @@ class Profile:
     needs_certificate: bool
 
 
-def read_profile(cluster: LiveCluster, user: str | None, warn: Callable[[str], None]) -> Profile:
+def read_profile(
+    cluster: LiveCluster, user: str | None, warn: Callable[[str], None], process: Process = "other"
+) -> Profile:
     """One member that answers is enough. Raises Failure."""
     roster, view = cluster.look()
     if view.best_informed is None:
@@ -62,12 +70,20 @@ def read_profile(cluster: LiveCluster, user: str | None, warn: Callable[[str], N
         settings = _assumed_settings(connector, address)
         warn("this user may not run CONFIG GET, so the default timeouts are assumed; an admin gets the cluster's own")
     request_s, election_s = (ceil(int(settings[name]) / 1000) for name in TIMEOUTS)
+    worker_user = view.best_informed.info.worker_user
+    if process == "worker" and not worker_user:
+        raise Failure(NO_WORKER_USER)
+    user = _choose_user(connector, address, worker_user if process == "worker" else user, warn)
+    if process != "worker" and user == worker_user:
+        warn(f"{user!r} is the worker_user, and a producer that logs in as it can stop the queues; pass --app-user")
+    elif process == "producer" and worker_user:
+        warn(f"this file is for producers; add --worker for the workers, which must log in as {worker_user!r}")
     return Profile(
         nodes=[(node.host, node.port) for node in map(parse_node, members)],
         service_name=settings["sentinel_service_name"],
         timeout_s=request_s + 1,
         sentinel_timeout_s=election_s,
-        user=_choose_user(connector, address, user, warn),
+        user=user,
         uses_tls=tls is not None,
         ca_file=str(Path(tls.ca_file).expanduser().absolute()) if tls and tls.ca_file else None,
         needs_certificate=settings["tls_client_certificates"] == "required",

@@ -30,6 +30,9 @@ EXPECT_ARCHIVE: Final = b"\0EXPECTARCHIVE"
 CHANGE_BYTES_MAX: Final = 16 * 1024
 ARCHIVE_SETTING: Final = "archive_lag_warn_ms"
 ARCHIVE_LAG_WARN_MS: Final = 60_000
+NO_WORKER_USER_YET: Final = (
+    f"the setting needs cluster version {versions.WORKER_USER}; upgrade all members and run `kvnode upgrade finish`"
+)
 
 
 # At the client's node
@@ -108,6 +111,8 @@ def _set(store: Evaluation, args: Command) -> Reply:
     # Safety: A leader of release 0.6.0 would ignore this setting, and evict the keys that it keeps.
     if "cache_policy" in values and store.keyspace.version < versions.CACHE_POLICIES:
         raise CommandError(f"ERR cache_policy: {NO_CACHE_POLICY_YET}")
+    if "worker_user" in values and store.keyspace.version < versions.WORKER_USER:
+        raise CommandError(f"ERR worker_user: {NO_WORKER_USER_YET}")
     return _log(store, values)
 
 

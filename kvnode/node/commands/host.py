@@ -24,7 +24,7 @@ from kvnode.node.monitoring.counters import Baseline
 from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.pubsub.subscriptions import Subscriptions
-from kvnode.node.queues.margin import WorkerMargin
+from kvnode.node.queues.margin import MemoryMargin
 from kvnode.node.queues.replica_waits import ReplicaWaits
 from kvnode.node.queues.waiters import Waiters
 from kvnode.node.repair.record_server import RecordServer
@@ -169,7 +169,7 @@ class NodeHost(Host):
         record_server: RecordServer,
         waiters: Waiters,
         usage: Usage,
-        margin: WorkerMargin,
+        margin: MemoryMargin,
         readers: Readers,
         subscriptions: Subscriptions,
         tracking: Tracking,

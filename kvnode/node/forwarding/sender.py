@@ -130,9 +130,8 @@ class ForwardSender:
             login = session.login
             user = [login.username, b"" if login.permissions is None else login.permissions.text]
             size += len(user[0]) + len(user[1]) + 2 * WORD_BYTES
-        has_tags = self._workers.has_any and self._keyspace.version >= versions.WORKER_MARGIN
-        if has_tags and (tag := self._workers.tag_of(session)):
-            user = [*(user or (b"", b"")), session.login.fingerprint, tag]
+        if (tag := self._workers.tag_of(session)) is not None:
+            user = [*(user or (b"", b"")), session.login.fingerprint, *tag]
         elif session.login.fingerprint:
             user = [*(user or (b"", b"")), session.login.fingerprint]
         if size >= FORWARD_BYTES_MAX:

@@ -210,6 +210,7 @@ _REQUEST_ENDS: Final[list[list[Rule]]] = [
     _USER,
     [*_USER, is_a(bytes)],
     [*_USER, is_a(bytes), is_number],
+    [*_USER, is_a(bytes), number(bits=2), is_number],
 ]
 _REQUEST_BY_LENGTH: Final = {len(_REQUEST) + len(end): row_of(*_REQUEST, *end) for end in _REQUEST_ENDS}
 

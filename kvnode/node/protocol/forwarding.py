@@ -13,8 +13,8 @@ class Forward:
     Each request is [request id, protocol, `tells_seq`, last write seq, milliseconds left, commands]. From cluster
     version 2 on, the list of its scripts may follow (scripts.py), then its database, and then the name and the
     rules of a restricted user whose commands may run scripts. From version 4 on, the fingerprint of a cluster user may
-    follow those, which may then be empty. From version 5 on, so may a tag of queues/workers.py. The follower sends no
-    later request of the same session until this one is resolved."""
+    follow those, which may then be empty. From version 5 on, so may a tag of queues/workers.py, which has two numbers
+    from version 6 on. The follower sends no later request of the same session until this one is resolved."""
 
     term: int
     requests: list[list[Any]]

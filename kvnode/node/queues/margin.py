@@ -1,65 +1,62 @@
-"""What the leader allows the workers of job queues while it refuses other writes for lack of space.
+"""What the leader allows the workers of job queues above `maxmemory`.
 
-A library drops a job whose retry it cannot write. The leader therefore hands out jobs only while their writes can
-succeed, and lends running jobs a *margin* of memory or disk space. docs/internals/design/queues.md has an example.
+A library drops a job whose retry it cannot write, so workers may exceed the limit by a *margin*. A job's push looks
+like a producer's, so nothing here tells them apart. Each write may use a share of the margin, which depends on the role
+of its connection (workers.py) and on what it does. docs/internals/design/queues.md has an example.
+
+Safety: Only a connection whose own fetching would wait can take the data to where fetching waits, and only
+`worker_user` can do so with new jobs. A producer therefore cannot stop a queue.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Final
 
+from kvclient.job_libraries import CELERY, RQ
 from kvnode import versions
 from kvnode.node.context import NodeContext
-from kvnode.node.queues.queues import Queues
-from kvnode.node.queues.workers import (
-    OUTSIDER,
-    WORKER,
-    Workers,
-    is_bookkeeping,
+from kvnode.node.queues.job_commands import (
+    Write,
     is_bullmq_script,
-    is_scheduler_script,
-    may_be_retry,
+    is_pop,
+    names_key,
+    popped_keys,
+    pops_jobs,
+    takes_due_jobs,
+    writes_in,
 )
-from kvnode.node.sessions.session import RemoteSession, Session
+from kvnode.node.queues.queues import Queues
+from kvnode.node.queues.workers import CONNECTIONS_MAX, DECLARED, OUTSIDER, WORKER, Connection, Workers, connection_of
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.reply import CommandError
-from kvnode.store.commands.receipts import RECEIPTS
-from kvnode.store.commands.transactions import remember_scripts
+from kvnode.reply import CommandError, Reply
+from kvnode.store.commands.transactions import remember_scripts, size_of
 from kvnode.store.execution.spec import Command, CommandSpec
-from kvnode.store.memory_limit import OOM
+from kvnode.store.memory_limit import OOM, PUSHES
 
-STEPS: Final = 8
-FETCHING_STEPS: Final = 6
-NEIGHBOR_STEPS: Final = 7
-"""The memory margin is divided into steps. Fetching ends first, then the writes of neighbors, then those of workers."""
-FIRST_BREAK_MS: Final = 2_000.0
-"""The break after the first step. Each further step doubles it, so that slower producers are found too."""
-BREAK_WRITES_MAX: Final = 256
-BREAK_WRITES_MIN: Final = 4
-"""A neighbor is a producer if it writes over half a step in one break, which takes between these numbers of writes."""
-NEIGHBORS_MAX: Final = 50_000
-"""Bounds the tables of neighbors, because a producer may open a connection for each write."""
-RELAXED_SHARE: Final = 0.9
-"""Below this share of `maxmemory`, a node forgets which connections are producers."""
-
-PLAIN_POPS: Final = ("LPOP", "RPOP", "LMPOP", "ZPOPMIN", "ZPOPMAX", "ZMPOP", "LMOVE", "RPOPLPUSH")
-NEIGHBOR_RETRIES_MAX: Final = 16
-"""The writes of one neighbor while the disks are full. A producer must not take the space of all retries."""
-
-Neighbor = tuple[str, int]
-"""A member, or "" for the leader itself, and a tag."""
+# Each level is a share of the margin. A write is admitted while the data has grown by no more than that.
+PUSH_LEVEL: Final = 4 / 16
+WRITE_LEVEL: Final = 8 / 16
+PACE_SHARE: Final = 2 / 16
+"""Raises these two levels for a connection that keeps pace with the workers."""
+CEILING: Final = 11 / 16
+"""No write that a producer can make ends above this level, however large it is."""
+FETCHING_LEVEL: Final = 12 / 16
+WORKER_LEVEL: Final = 14 / 16
+"""The rest is for `worker_user`, and for putting jobs back."""
+LEAD_SHARE: Final = 1 / 256
+"""A connection keeps pace while it has asked to write at most this much more than has been freed."""
+ENQUEUING_BYTES: Final = 128
+"""What a scheduler may add to a job, such as the time at which it was queued."""
 
 
-def _neighbor(session: Session, tag: int) -> Neighbor:
-    return (session.peer if isinstance(session, RemoteSession) else ""), tag
+def _is_bookkeeping(write: Write) -> bool:
+    """Whether a worker may need this write before its first pop, or to record its job on another connection."""
+    return names_key(write, "bookkeeping") or names_key(write, "locks", CELERY, RQ)
 
 
-class WorkerMargin:
-    """Decides which commands may use the margins, and when fetching waits.
-
-    A neighbor may be a producer, which would fill the margin and so stop the queue for good. Whenever the data has
-    grown by a step, fetching therefore takes a *break*. Jobs soon stop writing, so whoever goes on is a producer."""
+class MemoryMargin:
+    """Decides which writes may use the margin, and when fetching waits."""
 
     def __init__(self, node: NodeContext, sessions: Sessions, queues: Queues, workers: Workers) -> None:
         self._node = node
@@ -67,123 +64,124 @@ class WorkerMargin:
         self._queues = queues
         self._workers = workers
         self._limit = node.evaluation.memory_limit
-        self._resumed_bytes = 0  # the least use of the margin since the last break
-        self._break_end_ms: float | None = None
-        self._written: dict[Neighbor, int] = {}  # the bytes that each neighbor is charged in this break
-        self._producers: set[Neighbor] = set()
-        self._retries: dict[Neighbor, int] = {}  # since the disks filled
-
-    def _pops_job(self, spec: CommandSpec, command: Command) -> bool:
-        if spec.blocks is not None:
-            return spec.internal_name != b""
-        if spec.name not in PLAIN_POPS:
-            return False
-        keys = spec.keys_of(command)
-        return self._queues.verdict(keys[:1] if spec.grows else keys) is True
-
-    # A full disk
-
-    def admits_on_full_disk(self, session: Session, spec: CommandSpec, command: Command) -> bool:
-        """Safety: No job is handed out, because its writes would fail. Running jobs keep their receipts."""
-        if self._node.config.drain_when_full:
-            return spec.frees
-        if spec.frees:
-            return not self._pops_job(spec, command) and command[:2] != [b"HDEL", RECEIPTS]
-        tag = self._workers.tag_of(session)
-        if tag == OUTSIDER or not may_be_retry(spec, command) or len(self._retries) >= NEIGHBORS_MAX:
-            return False
-        neighbor = _neighbor(session, tag)
-        self._retries[neighbor] = self._retries.get(neighbor, 0) + 1
-        return tag == WORKER or self._retries[neighbor] <= NEIGHBOR_RETRIES_MAX
-
-    # maxmemory
-
-    def admits_above_maxmemory(self, spec: CommandSpec, command: Command) -> bool:
-        """Return whether the current client's write may use the margin. Raises CommandError if it must not fetch.
-
-        Safety: No job is fetched unless part of the margin is left for the writes of running jobs."""
-        if self._node.keyspace.version < versions.WORKER_MARGIN:
-            return False
-        session = self._sessions.caller
-        tag, used, step = self._workers.tag_of(session), self._limit.used_margin(), self._step
-        self._resumed_bytes = min(self._resumed_bytes, used)
-        neighbor = _neighbor(session, tag)
-        is_outsider = tag == OUTSIDER or neighbor in self._producers
-        if is_bullmq_script(spec, command) and not is_outsider:
-            # An error would make BullMQ run the finished job again, and then fail it.
-            self._limit.hides_jobs = not self._may_fetch(used)
-            return used <= STEPS * step
-        is_script = is_scheduler_script(spec, command) or is_bullmq_script(spec, command)
-        if is_script or self._pops_job(spec, command):
-            # Refusing an outsider's script tells its node that the connection is a worker.
-            if (is_script and is_outsider) or not self._may_fetch(used):
-                remember_scripts(self._node.evaluation, session.scripts, command)
-                raise self._limit.refusal(CommandError(OOM))
-            return not is_script or used <= STEPS * step
-        if tag == WORKER or is_bookkeeping(spec, command):
-            return used <= STEPS * step
-        if is_outsider or not spec.may_grow:
-            return False
-        size = sum(map(len, command))
-        # A producer of huge jobs could otherwise stop all fetching before a break has found it.
-        if used + size > (NEIGHBOR_STEPS if size <= step else FETCHING_STEPS) * step:
-            return False
-        return self._node.config.drain_when_full != 0 or not self._is_break(used + size) or self._charge(neighbor, size)
+        self._taken: dict[Connection, int] = {}  # the bytes of each connection's last job, which it may put back
+        self._used = 0  # the use of the margin at the last write
+        self._freed = 0  # the sum of all decreases of that use
+        self._paces: dict[Connection, int] = {}  # what `_freed` must reach to catch up with each connection
 
     @property
-    def _step(self) -> int:
-        return max(1, self._limit.margin // STEPS)
+    def holds_jobs(self) -> bool:
+        """Safety: No job is fetched unless part of the margin is left for the writes of running jobs."""
+        node = self._node
+        if self._limit.used_margin() <= FETCHING_LEVEL * self._limit.margin or node.config.drain_when_full:
+            return False
+        return node.keyspace.version >= versions.WORKER_MARGIN and not node.evaluation.host.eviction_ceiling()
 
-    def _is_break(self, used: int) -> bool:
-        if self._break_end_ms is None and used > min(self._resumed_bytes + self._step, FETCHING_STEPS * self._step):
-            doublings = min(self._resumed_bytes // self._step, FETCHING_STEPS - 1)
-            self._break_end_ms = self._node.turn.now_ms + FIRST_BREAK_MS * (1 << doublings)
-        return self._break_end_ms is not None
+    def admits(self, spec: CommandSpec, command: Command) -> bool:
+        """Return whether the current client's write may use the margin. Raises CommandError if it must not run."""
+        if self._node.keyspace.version < versions.WORKER_MARGIN:
+            return False
+        session, limit = self._sessions.caller, self._limit
+        role, writes, used = self._workers.role_of(session), writes_in(spec, command), limit.used_margin()
+        self._freed, self._used = self._freed + max(0, self._used - used), used
+        if self.holds_jobs and self._must_wait(role, writes):
+            remember_scripts(self._node.evaluation, session.scripts, command)
+            raise limit.refusal(CommandError(OOM))
+        if is_pop(spec) and (self._fetches(role, (spec, command)) or (spec.blocks is not None and role != OUTSIDER)):
+            return True
+        if not spec.may_grow:
+            return False
+        if role != OUTSIDER and is_bullmq_script(spec, command):
+            limit.hides_jobs = self.holds_jobs  # An error would make BullMQ run the finished job again, and fail it.
+            return self._is_within(1.0 if role == DECLARED else WORKER_LEVEL)
+        if role == DECLARED:
+            return self._is_within(1.0)
+        return self._admits_undeclared(connection_of(session), role, writes, sum(map(len, command)))
 
-    def _may_fetch(self, used: int) -> bool:
-        if self._is_break(used) and not self._node.config.drain_when_full:
-            if used > FETCHING_STEPS * self._step or self._node.turn.now_ms < (self._break_end_ms or 0.0):
-                return False
-            self._end_break(used)
+    def _must_wait(self, role: int, writes: list[Write]) -> bool:
+        """Safety: A declared worker that cannot write must not remove either. It would acknowledge a failed job."""
+        if role == DECLARED and not self._is_within(1.0) and not all(spec.administers for spec, _ in writes):
+            return True
+        return any(self._fetches(role, write) for write in writes)
+
+    def _fetches(self, role: int, write: Write) -> bool:
+        if not is_pop(write[0]):
+            return False
+        if role == DECLARED:
+            return not self._queues.is_exempt(popped_keys(*write))
+        return self._queues.is_protected(self._sessions.caller.database, *write)
+
+    def _admits_undeclared(self, connection: Connection, role: int, writes: list[Write], size: int) -> bool:
+        limit = self._limit
+        is_push = any(spec.name in PUSHES for spec, _ in writes) and not any(spec.frees for spec, _ in writes)
+        bonus = PACE_SHARE if role != OUTSIDER and self._keeps_pace(connection, size) else 0.0
+        may_push = role != OUTSIDER and self._is_within(PUSH_LEVEL + bonus)
+        room = int(CEILING * limit.margin) - self._used
+        limit.refuses_pushes = not may_push
+        if is_push:
+            has_share = may_push and size <= room
+        elif any(map(_is_bookkeeping, writes)):
+            if role == WORKER:
+                return self._is_within(1.0)
+            has_share = size <= room + limit.receipt_bytes()  # The record of a job replaces its receipt.
+        elif role == WORKER and self._is_within(WORKER_LEVEL):
+            return True
+        else:
+            has_share = role != OUTSIDER and self._is_within(WRITE_LEVEL + bonus) and size <= room
+        if not has_share and self._puts_back(connection, writes):
+            return True
+        limit.growth_max = max(0, room)  # As in Redis, a script that starts with a removal needs no share.
+        return has_share
+
+    def _is_within(self, level: float) -> bool:
+        return self._used <= level * self._limit.margin
+
+    def _keeps_pace(self, connection: Connection, size: int) -> bool:
+        """A job writes about as much as it frees, so its retries get through while a faster producer is refused."""
+        if len(self._paces) >= CONNECTIONS_MAX:
+            self._paces.clear()
+        lead = max(0, self._paces.get(connection, 0) - self._freed)
+        self._paces[connection] = self._freed + min(lead + size, int(PACE_SHARE * self._limit.margin))
+        return lead <= LEAD_SHARE * self._limit.margin
+
+    def _puts_back(self, connection: Connection, writes: list[Write]) -> bool:
+        """Whether a write queues or schedules no more than its connection has taken. If so, it is charged."""
+        size = sum(len(word) for _, command in writes for word in command[2:])
+        is_job = any(spec.name in PUSHES or spec.name == "ZADD" for spec, _ in writes)
+        if not is_job or not 0 < size <= self._taken.get(connection, 0) or not self._is_within(1.0):
+            return False
+        self._taken[connection] -= size
         return True
 
-    def _end_break(self, used: int) -> None:
-        self._resumed_bytes, self._break_end_ms = used, None
-        self._written.clear()
+    def on_written(self, spec: CommandSpec, calls: Collection[str], reply: Reply) -> None:
+        """Note the jobs that a pop or a script has taken. Raises CommandError if the script must be rolled back.
 
-    def _charge(self, neighbor: Neighbor, size: int) -> bool:
-        """Count a write during a break, and return whether the neighbor may still be a running job."""
-        if len(self._written) + len(self._producers) >= NEIGHBORS_MAX:
-            return False
-        allowed = self._step // 2
-        cost = min(max(size, allowed // BREAK_WRITES_MAX), allowed // BREAK_WRITES_MIN)
-        written = self._written[neighbor] = self._written.get(neighbor, 0) + cost
-        if written > allowed:
-            self._producers.add(neighbor)
-        return written <= allowed
+        Safety: Only its calls show that a script takes jobs, so it is judged after it has run."""
+        if not spec.runs_script and not is_pop(spec):
+            return
+        session = self._sessions.caller
+        role = self._workers.role_of(session)
+        if not spec.runs_script:
+            size = 0 if role == OUTSIDER else size_of(reply)
+        elif takes_due_jobs(calls, reply) or (role == DECLARED and pops_jobs(calls, reply)):
+            if self.holds_jobs:
+                raise self._limit.refusal(CommandError(OOM))
+            size = size_of(reply) + ENQUEUING_BYTES
+        else:
+            return
+        if len(self._taken) >= CONNECTIONS_MAX:
+            self._taken.clear()
+        if size:
+            self._taken[connection_of(session)] = size
 
     def sweep(self) -> None:
         """Followers track the margin too, so that an election does not add another one."""
-        if self._node.disk.refusal is None:
-            self._retries.clear()
         if not self._node.applier.is_halfway and not self._limit.used_margin():
-            self._end_break(0)
-            if (self._producers or self._workers.has_refusals) and self._is_relaxed():
-                self._producers.clear()
-                self._workers.forget_refusals()
-
-    def _is_relaxed(self) -> bool:
-        """Return whether there is ample space. This may sample the cache's keys."""
-        kept_bytes = self._node.keyspace.memory - self._node.cache.memory()
-        return self._node.raft.has_disk_space and not self._limit.is_exceeded_by(int(kept_bytes / RELAXED_SHARE))
+            self._paces.clear()
 
     def info_fields(self) -> Iterator[tuple[str, object]]:
-        node, cause = self._node, ""
-        if node.disk.refusal is not None:
-            cause = "disk"
-        elif self._break_end_ms is not None and self._limit.used_margin() > FETCHING_STEPS * self._step:
-            cause = "memory"
-        elif self._break_end_ms is not None and node.turn.now_ms < self._break_end_ms:
-            cause = "break"
+        node = self._node
+        cause = "disk" if node.disk.refusal is not None else "memory" if self.holds_jobs else ""
         yield "drain_when_full", node.config.drain_when_full
         yield "jobs_wait_for", "" if node.config.drain_when_full or node.raft.leading is None else cause
+        yield from self._workers.info_fields()

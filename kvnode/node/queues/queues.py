@@ -18,8 +18,10 @@ from kvnode.config.parsing import key_patterns
 from kvnode.node.context import NodeContext
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.peers import UnprotectedQueues
+from kvnode.node.queues.job_commands import popped_keys
 from kvnode.store.database import Database
 from kvnode.store.execution.blocking import AnyElement, Wait
+from kvnode.store.execution.spec import Command, CommandSpec
 from kvnode.store.types.sets import SET
 
 LISTED_MAX: Final = 64
@@ -73,13 +75,25 @@ class Queues:
 
         Safety: An exempt key never gets a receipt, because a token that returns would break mutual exclusion."""
         self._read_settings()
-        if not self._is_on or (self._config.redeliver_exempt_keys and any(self._exempt.matches(key) for key in keys)):
+        if not self._is_on or self.is_exempt(keys):
             return False
         return True if any(self._protected.matches(key) for key in keys) else None
 
     def is_library_pop(self, database: int, name: bytes, keys: list[bytes]) -> bool:
         """Whether a word such as `@rq` protects a pop without a `verdict`, as far as this node's data shows."""
         return is_library_pop(name, keys, self._words, partial(set_has, self._node.keyspace.databases.get(database)))
+
+    def is_exempt(self, keys: list[bytes]) -> bool:
+        """Whether the operator has declared that one of these keys holds no jobs."""
+        self._read_settings()
+        return self._config.redeliver_exempt_keys != "" and any(self._exempt.matches(key) for key in keys)
+
+    def is_protected(self, database: int, spec: CommandSpec, pop: Command) -> bool:
+        """Whether a pop that has reached the leader leaves a receipt, or would if it blocked."""
+        if spec.internal_name:
+            return True
+        verdict = self.verdict(keys := popped_keys(spec, pop))
+        return self.is_library_pop(database, pop[0], keys) if verdict is None else verdict
 
     def protects(self, database: int, wait: Wait) -> bool:
         """Whether a blocking command leaves a receipt. A rotation removes nothing, and a move loses nothing."""

@@ -134,8 +134,8 @@ class Receipts:
     def forget_since(self, started_ms: float) -> None:
         """Safety: A connection that lacks space may be the one on which a worker records its job, which it then drops.
 
-        Only the pops after it was opened count, and only its first such error unless it fetches jobs itself. Producers
-        that keep trying would otherwise repeat every job, and the queue could never shrink."""
+        Only the pops after it was opened count, and only its first such error. Producers that keep trying would
+        otherwise repeat every job, and the queue could never shrink."""
         self._no_space_ms = self._turn.now_ms
         since_ms = self._now_ms - (self._turn.now_ms - started_ms)
         self._delivered = {id: each for id, each in self._delivered.items() if each.replied_ms < since_ms}

@@ -23,7 +23,7 @@ from kvnode.net.replies import encode
 from kvnode.node.context import NodeContext
 from kvnode.node.queues.queues import Queues
 from kvnode.node.queues.receipts import Receipts
-from kvnode.node.queues.workers import BULLMQ_MARKER, Workers
+from kvnode.node.queues.workers import Workers
 from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import Attempt, PendingReply, Session
 from kvnode.node.sessions.sessions import NO_LEADER, UNBLOCKED, Sessions, may_write
@@ -37,7 +37,7 @@ NULLS: Final = (b"*-1\r\n", b"$-1\r\n", b"_\r\n")
 REFUSALS: Final = (b"-CLUSTERDOWN ", b"-MISCONF ")
 """The errors of attempts that had no effect and may succeed later."""
 HELD: Final = (b"-MISCONF ", b"-OOM ")
-"""The errors with which the leader holds back a protected pop (margin.py)."""
+"""The errors with which the leader holds back a pop (margin.py and disk_margin.py)."""
 CLOSE: Final = b""
 """As a waiter's last reply: close the connection instead."""
 STALE_TIMERS_MAX: Final = 1_000
@@ -271,8 +271,8 @@ class Waiters:
         waiter.pending.read_seq = self._applier.applied_seq
         command = waiter.wait.question or waiter.wait.attempt
         is_protected = self.protection.protects(waiter.database, waiter.wait)
-        if is_protected or command[1].endswith(BULLMQ_MARKER):
-            self.workers.add(waiter.session)
+        if is_protected or self._may_fetch_jobs(waiter.wait):
+            self.workers.on_pop(waiter.session, is_protected)
         if is_protected and not self._applier.applied_seq:
             attempt.reply = attempt.encode(CommandError(NO_LEADER), 0)  # The cluster version is not known yet.
             self._on_attempt_done(attempt)
@@ -285,6 +285,9 @@ class Waiters:
         attempt.awaits_outcome = not may_leave and may_write(command)
         self._sessions.take_attempt(attempt, [command], self._sessions.deadlines.from_now())
 
+    def _may_fetch_jobs(self, wait: Wait) -> bool:
+        return may_write(wait.attempt) and not self.protection.is_exempt([demand.key for demand in wait.demands])
+
     def _on_attempt_done(self, attempt: Attempt) -> None:
         waiter = None if attempt.client is None else self._waiters.get(attempt.client.id)
         if waiter is None or waiter.attempt is not attempt:
@@ -293,7 +296,7 @@ class Waiters:
         session.last_write_seq, session.reported_seq = attempt.last_write_seq, attempt.reported_seq
         start = attempt.reply.find(b"\n", len(b"*2\r\n")) + 1 if attempt.tells_seq else 0
         reply = attempt.reply[start:]
-        is_held = waiter.receipt_id != b"" and reply.startswith(HELD)
+        is_held = reply.startswith(HELD) and self._may_fetch_jobs(waiter.wait)
         waiter.was_refused = is_held or reply.startswith(REFUSALS)
         if reply.startswith(b"-UNKNOWN "):
             self._end(waiter, CLOSE)  # Workers reconnect after a lost connection, but most exit on an unknown error.

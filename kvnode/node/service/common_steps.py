@@ -6,6 +6,7 @@ from kvnode.net.refused import Refused
 from kvnode.net.replies import RESP2
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.pubsub import check_allowed
+from kvnode.node.queues.disk_margin import DiskMargin
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.pipelines import Pipelines
 from kvnode.node.service.reads import Reads
@@ -17,8 +18,10 @@ from kvnode.store.command_table import resolve
 
 
 class CommonSteps:
-    def __init__(self, host: NodeHost, reads: Reads) -> None:
+    def __init__(self, host: NodeHost, reads: Reads, disk_margin: DiskMargin) -> None:
         self.reads = reads
+        self.memory_margin = host.margin
+        self.disk_margin = disk_margin
         self.waiters = host.waiters
         self.replica_waits = host.replica_waits
         self.commands = NodeCommands(host, reads)

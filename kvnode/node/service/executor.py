@@ -10,10 +10,9 @@ from kvnode.invariant import invariant
 from kvnode.net.refused import Refused
 from kvnode.net.replies import encode, encode_in_slices
 from kvnode.node.context import NodeContext
-from kvnode.node.monitoring.slow_log import SlowLog
-from kvnode.node.queues.workers import Workers
-from kvnode.node.read_barriers import ReadBarrier, ReadBarriers
+from kvnode.node.read_barriers import ReadBarrier
 from kvnode.node.service.batches import Batches
+from kvnode.node.service.common_steps import CommonSteps
 from kvnode.node.sessions.placeholders import PLACEHOLDER, known_reply
 from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import REPLY_BYTES_MAX, UNLOGGED_BYTES_MAX, PendingReply, RemoteSession, Session
@@ -54,31 +53,25 @@ class Executor:
     error reply can reveal. `wrote`: they added to the open batch. `written`: the number of commands up to the last one
     that wrote, if their outcome is logged.
 
-    `bytes_left` limits the effects of writes other than SET. One that exceeds it is undone, and counts as long."""
+    `bytes_left` limits the effects of writes. One that exceeds it is undone, and counts as long."""
 
-    def __init__(
-        self,
-        node: NodeContext,
-        sessions: Sessions,
-        batches: Batches,
-        read_barriers: ReadBarriers,
-        slow_log: SlowLog,
-        workers: Workers,
-    ) -> None:
+    def __init__(self, node: NodeContext, sessions: Sessions, batches: Batches, common: CommonSteps) -> None:
         self.has_read = self.wrote = False
         self.written = 0
         self.bytes_left = NEVER
         self._node = node
         self._sessions = sessions
-        self._workers = workers
+        self._workers = common.waiters.workers
+        self._memory_margin = common.memory_margin
+        self._disk_margin = common.disk_margin
         self._memory = sessions.memory
         self._raft = node.raft
         self._stats = node.stats
-        self.slow_log = slow_log
+        self.slow_log = common.commands.host.slow_log
         self._evaluation = node.evaluation
         self._memory_limit = self._evaluation.memory_limit
         self._batches = batches
-        self._read_barriers = read_barriers
+        self._read_barriers = common.reads.barriers
         self._batch_bytes_max = node.config.batch_bytes_max
         self._reply_bytes_max = REPLY_BYTES_MAX
         # Cache the last data command, unless its other arguments decide which it is or whether it blocks.
@@ -261,7 +254,7 @@ class Executor:
         if self._memory_limit.bytes_max:
             self._memory_limit.admit(evaluation.host, spec, command)
         first = len(evaluation.effects)
-        savepoint = None if spec is SET else evaluation.savepoint()
+        savepoint = None if spec is SET and self.bytes_left == NEVER else evaluation.savepoint()
         try:
             reply: Any = set_(evaluation, command) if spec is SET else spec.evaluate(evaluation, command)  # type: ignore
         except CommandError:
@@ -274,19 +267,25 @@ class Executor:
         return reply  # type: ignore[no-any-return]
 
     def _check_write(self, spec: CommandSpec, command: Command, reply: Any, savepoint: Savepoint) -> None:
-        """Finish a write other than SET, which may turn out to be long or too large."""
+        """Finish a write that may turn out to be long or too large, or to take a job that must wait."""
         evaluation = self._evaluation
-        if evaluation.nested.calls:
-            self._stats.take_nested(evaluation.nested)
         if not is_common_reply(reply) and isinstance(reply, Generator):
             raise TakesLong("ERR the write needs more than one time slice")
         try:
             check_collection_changes(evaluation, spec)
+            if self._memory_limit.bytes_max:
+                if self._memory_limit.growth_max >= 0:
+                    self._memory_limit.check_overshoot(evaluation.host)
+                self._memory_margin.on_written(spec, evaluation.nested.calls, reply)
             if self.bytes_left != NEVER:
+                if spec.runs_script:
+                    self._disk_margin.check_script(evaluation.nested.calls, reply)
                 self._spend(evaluation.bytes - savepoint[2] - (evaluation.event_bytes - savepoint[3]))
         except CommandError:
             evaluation.roll_back_to(savepoint)
             raise
+        if evaluation.nested.calls:
+            self._stats.take_nested(evaluation.nested)
         self._stats.on_write(spec, command, reply)
 
     def _spend(self, size: int) -> None:

@@ -170,12 +170,13 @@ class FollowerService:
         if refusal is None or spec.kind is Kind.READ:  # a read here is waiting for an expired key to be deleted
             return False
         command = batch.commands[batch.position]
-        if not spec.is_wide(command) and self._common.commands.host.margin.admits_on_full_disk(session, spec, command):
+        if not spec.is_wide(command) and self._common.disk_margin.admits(session, spec, command):
             if self._free(session, batch, spec):
                 return True
             if self._node.disk.uncommitted_ms < self._node.config.heartbeat_ms:
                 return False  # The records before it may still commit.
         if spec.kind is Kind.WRITE:
+            self._common.disk_margin.on_refused(session, spec, command)
             self._sessions.answer_next(session, batch, CommandError(refusal))
         else:
             self._common.replica_waits.start(self._sessions.start(session, batch))

@@ -44,9 +44,7 @@ class LeaderService:
         self._sessions = sessions
         self._turn = node.turn
         self._common = common
-        self._executor = Executor(
-            node, sessions, batches, common.reads.barriers, common.commands.host.slow_log, common.waiters.workers
-        )
+        self._executor = Executor(node, sessions, batches, common)
         self.eviction = Eviction(node, sessions, batches, self.can_serve)
         self.long_writes = LongWrites(node, sessions, batches, self._executor, self.eviction, self.can_serve)
         self.expiry = ActiveExpiry(node, sessions, batches, self._can_evaluate)
@@ -77,23 +75,25 @@ class LeaderService:
     def free(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> bool:
         """Run a command that frees space although the disk is full. Return False if it must wait.
 
-        Its record is small enough for the reserved disk space (see runtime/disk/log_writer.py). The internal commands
-        of receipts log whole elements and therefore have a budget, and so do the retries that workers write."""
+        Its record is small enough for the reserved disk space (see runtime/disk/log_writer.py). A command that adds
+        data must fit in its budget (queues/disk_margin.py)."""
         if isinstance(session, RemoteSession) and session.unlogged_bytes() > FREEING_REPLY_BYTES_MAX:
             self._sessions.cut_short(session)
             return True
         if not self._can_evaluate():
             return False
         disk, executor = self._node.disk, self._executor
-        has_budget = not spec.frees or (spec.internal_name != b"" and not spec.administers)
-        executor.bytes_left = budget = disk.copy_bytes_left(is_retry=not spec.frees) if has_budget else NEVER
+        command = batch.commands[batch.position]
+        budget = self._common.disk_margin.budget(session, spec, command)
+        executor.bytes_left = NEVER if budget is None else budget
         stop = self._run_data_commands(session, batch, 1)
-        if has_budget:
+        if budget is not None:
             disk.copied_bytes += budget - executor.bytes_left
         executor.bytes_left = NEVER
         if stop is Stop.STUCK:
             return False
         if stop is Stop.LONG:  # Its record could exceed the reserved space.
+            self._common.disk_margin.on_refused(session, spec, command)
             self._sessions.answer_next(session, batch, CommandError(disk.refusal or ""))
         else:
             self._has_freed = True

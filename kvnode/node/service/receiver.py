@@ -13,6 +13,7 @@ from kvnode.node.forwarding.scripts import ForwardedScripts
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.forwarding import Fence, Forward, LoggedForward
 from kvnode.node.protocol.tracking import StampsWanted
+from kvnode.node.queues.workers import read_tag
 from kvnode.node.service.batches import Batches
 from kvnode.node.sessions.parts import ClientInfo
 from kvnode.node.sessions.requests import RequestBatch
@@ -80,7 +81,7 @@ class ForwardReceiver:
             session.database = more[1] if len(more) > 1 else 0
             session.login.permissions = UNRESTRICTED  # The follower has checked all but the calls of scripts.
             if len(more) > 5:
-                session.worker_tag = more[5]
+                session.worker_role, session.connection_id = read_tag(more[5:])
             if len(more) > 4 and more[4]:
                 if more[4] not in self._users.fingerprints:  # Safety: The follower's check may have used old rules.
                     self._sessions.outcome(peer, [request_id, 0, b"", 0])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from kvnode import versions
 from kvnode.config.layers import why_not_logged
 from kvnode.log.record import Record
 from kvnode.node.cluster.cluster import Cluster
@@ -34,7 +35,8 @@ from kvnode.node.protocol.tracking import Stamps, StampsWanted
 from kvnode.node.pubsub.counts import ClusterCounts
 from kvnode.node.pubsub.subscriptions import Subscriptions
 from kvnode.node.queues.delays import Delays
-from kvnode.node.queues.margin import WorkerMargin
+from kvnode.node.queues.disk_margin import DiskMargin
+from kvnode.node.queues.margin import MemoryMargin
 from kvnode.node.queues.queues import Queues
 from kvnode.node.queues.receipts import Receipts
 from kvnode.node.queues.waiters import Waiters
@@ -55,7 +57,6 @@ from kvnode.node.usage.headcount import Headcount
 from kvnode.node.usage.usage import Usage
 from kvnode.raft.leader import URGENT_NOTICE_ENTRIES_MAX
 from kvnode.scripting.scripts import Scripts
-from kvnode.store.execution.spec import Command
 from kvnode.store.host import EvaluationHost
 
 
@@ -86,7 +87,8 @@ class Services:
         self.receipts = Receipts(node, sessions, self._delays)
         self.queues = Queues(node, peers)
         self._workers = Workers(node, peers)
-        self._margin = WorkerMargin(node, sessions, self.queues, self._workers)
+        self._margin = MemoryMargin(node, sessions, self.queues, self._workers)
+        self._disk_margin = DiskMargin(node, self.queues, self._workers)
         self.waiters = Waiters(node, sessions, self.queues, self.receipts, self._workers)
         self.usage = Usage(node, Headcount(node, peers, self.waiters, status.health.is_reachable))
         self._notices = CommitNotices(node, peers)
@@ -119,7 +121,7 @@ class Services:
             ScriptKills(node, sessions, peers, process.poll_for_kills, process.announce_script),
             process.baseline,
         )
-        common = CommonSteps(host, self.reads)
+        common = CommonSteps(host, self.reads, self._disk_margin)
         self._commands, self.replica_waits = common.commands, common.replica_waits
         self.leader = LeaderService(node, sessions, batches, cluster.time, common)
         scripts = ForwardedScripts(node)
@@ -132,7 +134,7 @@ class Services:
             why_not_version=cluster.version.why_not_version,
             why_not_settings=partial(why_not_logged, node.config),
             admit_events=node.disk.admit_events,
-            admits_above_maxmemory=self._margin.admits_above_maxmemory,
+            admits_above_maxmemory=self._margin.admits,
             eviction_ceiling=self.leader.eviction.ceiling,
             check_script_call=sessions.check_script_call,
             count_subscribers=self.counts.receivers,
@@ -251,11 +253,12 @@ class Services:
             self.tracking.stop(session)
             self._workers.forget(session)
 
-    def on_no_space(self, session: Session, commands: list[Command]) -> None:
-        is_worker = self._workers.tag_of(session) == WORKER and not self._node.config.drain_when_full
-        if is_worker or not session.output.has_lacked_space:
+    def on_no_space(self, session: Session) -> None:
+        """Safety: A worker with a margin puts its job back itself. If receipts did too, the queue would only grow."""
+        has_margin = self._node.keyspace.version >= versions.WORKER_MARGIN or self._node.config.drain_when_full != 0
+        if not session.output.has_lacked_space or (not has_margin and self._workers.role_of(session) >= WORKER):
             self.receipts.forget_since(session.started_ms)
-        self._workers.on_no_space(session, commands)
+        self._workers.on_no_space(session)
 
     def cancel_reads(self) -> None:
         self.reads.on_canceled(self.reads.barriers.cancel())
@@ -291,6 +294,7 @@ class Services:
         self.usage.sweep()
         self._workers.sweep()
         self._margin.sweep()
+        self._disk_margin.sweep()
         self._delays.sweep()
         self.receipts.sweep()
         if self.tracking.is_active:

@@ -479,7 +479,8 @@ class RemoteSession(Session):
         self.request_id = request_id
         self.term = term
         self.logs_outcome = self.is_cut_short = False
-        self.worker_tag = 0  # what the client is to the job queues (queues/workers.py)
+        self.worker_role = 0  # what the client is to the job queues (queues/workers.py)
+        self.connection_id = 0  # the client's id at the peer, or 0 if the peer has not sent it
         self.logged = 0
         self.collected: list[bytes] = []
         self._collected_bytes = 0

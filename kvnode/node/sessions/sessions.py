@@ -56,7 +56,7 @@ class SessionListeners:
     """The calls from `Sessions` to the parts above it."""
 
     on_input_end: Callable[[Session], None]
-    on_no_space: Callable[[Session, list[Command]], None]  # a full disk or `maxmemory` has refused one of these
+    on_no_space: Callable[[Session], None]  # a full disk or `maxmemory` has refused one of its commands
     on_held_done: Callable[[Session], None]  # the commands before its unchecked ones are answered
     on_unparsed_ready: Callable[[Session], None]  # its queue may have room for more input
 
@@ -363,7 +363,7 @@ class Sessions:
                 if kept is not None:
                     pending.replies, output.is_turned_away = kept, True
         if errors.lacks_space:
-            self.listeners.on_no_space(session, pending.commands)
+            self.listeners.on_no_space(session)
             output.has_lacked_space = True
 
     def answer_encoded(self, pending: PendingReply, data: bytes) -> None:

@@ -17,7 +17,6 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from kvclient.job_libraries import count_celery_queues
-from kvnode.node.queues.workers import BULLMQ_MARKER
 from kvnode.store.commands.streams.reads import UndeliveredEntry
 from kvnode.store.database import Database
 from kvnode.store.execution.blocking import AnyElement, Wait
@@ -39,6 +38,7 @@ KEY_BYTES_MAX: Final = 1024
 """A longer key is not examined."""
 GROUPS_MAX: Final = 1000
 """Limit on the groups of one stream."""
+BULLMQ_MARKER: Final = b":marker"
 BULLMQ_WAITING: Final = (b":wait", b":paused", b":prioritized")
 HUEY_PREFIX: Final = b"huey.redis."
 CELERY_SEPARATOR: Final = b"\x06\x16"

@@ -138,6 +138,7 @@ def _from_info(node: Node) -> Values:
     yield "state", _states(*fields["state"].split(", "))
     yield "loading_progress_ratio", 1
     yield "accepts_writes", not fields["why_no_writes"]
+    yield "workers_wait_for_space", fields["jobs_wait_for"] != ""
     yield "checkpoint_failing", fields["rdb_last_bgsave_status"] != "ok"
     if node.raft.leading is not None:
         diverged = {each.rpartition("@")[0] for each in fields["histories_differ"].split(",")}

@@ -111,6 +111,8 @@ DEFINITIONS: Final = {
     "expired_keys_total": D("Keys that this node has expired as leader.", "expired_keys"),
     "expired_fields_total": D("Hash fields that this node has expired as leader.", "expired_subkeys"),
     "evicted_keys_total": D("Cache keys that this node has evicted as leader.", "evicted_keys"),
+    "workers_wait_for_space": D("1 at the leader while it hands out no jobs, for lack of memory or disk space."),
+    "worker_writes_refused": D("Recent writes from workers' addresses that lacked space.", "worker_writes_refused"),
     "redelivered_elements_total": D("Popped elements that this node has returned as leader.", "redelivered_elements"),
     "dataset_bytes": D("The size of the data as maxmemory counts it.", "dataset_bytes"),
     "maxmemory_bytes": D("The limit on that size, or 0 for none.", "maxmemory_bytes"),

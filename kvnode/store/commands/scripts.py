@@ -117,6 +117,7 @@ def check_memory(store: Evaluation, flags: frozenset[bytes], *, has_shebang: boo
     """As in Redis, a script with a shebang is refused before it starts, and any other at its first write."""
     limit = store.memory_limit
     limit.refuses_script = limit.was_exceeded and ALLOW_OOM not in flags
+    limit.refuses_pushes = limit.refuses_pushes and ALLOW_OOM not in flags
     if limit.refuses_script and NO_WRITES not in flags and has_shebang:
         raise limit.refusal(CommandError(OOM))
 

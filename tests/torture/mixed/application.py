@@ -36,6 +36,7 @@ WRITE_PAGE = "redis.call('SETRANGE', KEYS[1], ARGV[1], 'x') if ARGV[2] then redi
 PAGE_PREFIX, PAGES, PAGE_BYTES = b"page:", 16, 256 * 1024
 LASTING_PAGE = PAGE_PREFIX + b"0"
 """Only this page has no TTL."""
+WORKER_USER = "worker"
 STEP_S = 0.03
 RECONNECT_S = 0.2
 WORK_S_MAX = 0.1
@@ -148,9 +149,13 @@ class Application:
         self._is_done.wait(random.random())
 
     def _work(self, pop: tuple[Any, ...], connect: Connect, random: Random) -> None:
-        """Record each job on the same connection, like RQ, or on a second, like Celery. Drop it if that fails."""
+        """Record each job on the same connection, like RQ, or on a second, like Celery. Drop it if that fails.
+
+        Half of the workers log in as the cluster's `worker_user`."""
         popping = connect()
         recording = connect() if random.random() < 0.5 else popping
+        for connection in {popping, recording} if random.random() < 0.5 else ():
+            connection.ask("AUTH", WORKER_USER, "secret")
         while not self._is_done.is_set():
             if reply := popping.ask(*pop):
                 time.sleep(random.uniform(0, WORK_S_MAX))

@@ -30,6 +30,7 @@ from tests.torture.mixed.application import (
     PAGE_PREFIX,
     PAGES,
     SORTED_SET,
+    WORKER_USER,
     Application,
     seq_of,
 )
@@ -73,6 +74,8 @@ class MixedRounds(Rounds):
 
     def start(self) -> None:
         self.cluster.grow(len(self.options.ids))
+        self._ask("ACL", "SETUSER", WORKER_USER, "on", ">secret", "~*", "+@all", "-@admin")
+        self._ask("CONFIG", "CLUSTERSET", "worker_user", WORKER_USER)
         self.backups.restart_archiver()
 
     def close(self, totals: Totals) -> None:

@@ -94,6 +94,16 @@ def test_client_config_advises_adding_the_user(tools):
     assert "warning" not in tools.run("client-config rq")
 
 
+def test_client_config_prints_the_worker_user_for_workers_only(tools):
+    refusal = tools.run("client-config rq --worker", 1)
+    tools.follow(refusal, "user add worker")
+    tools.follow(refusal, "config set worker_user worker")
+    for_workers = tools.run("client-config rq --worker")
+    assert ('"worker"' in for_workers, "warning" in for_workers) == (True, False)
+    assert "add --worker for the workers" in tools.run("client-config rq")
+    assert "can stop the queues" in tools.run("client-config django --app-user worker")
+
+
 @pytest.mark.parametrize(
     ("options", "code", "text"),
     [

@@ -356,7 +356,7 @@ def fill_disks(cluster):
 
 
 def test_refused_waiter_does_not_block_the_next():
-    cluster = led_by("A")
+    cluster = led_by("A", redeliver_exempt_keys="k")
     mover, popper = blocked(cluster, "B", "BLMOVE k done LEFT LEFT 0"), blocked(cluster, "B", "BLPOP k 0")
     cluster.hold_link(cluster.links["B", "A", "data"])
     write(cluster, "RPUSH k a")

@@ -1,132 +1,39 @@
-"""Tests what the workers of job queues may do on a full disk and above maxmemory. A is the first leader."""
-
-from dataclasses import replace
+"""Tests what the workers of job queues may do above maxmemory. A is the first leader."""
 
 import pytest
 
-from kvnode.diagnosis.jobs import job_warnings
 from kvnode.node.protocol.peers import WorkerHosts
-from kvnode.node.queues.margin import FIRST_BREAK_MS, NEIGHBOR_RETRIES_MAX, STEPS
+from kvnode.node.queues.margin import FETCHING_LEVEL
 from kvnode.node.queues.receipts import SCAN_MS
-from kvnode.node.queues.workers import PRODUCER_REFUSALS, REPORT_LASTS_MS
-from tests.support.cli.views import node_info
-from tests.support.node.caching import with_cache
-from tests.support.node.space import LOW_DISK, exceed_maxmemory, fill_disks, free_disks
+from kvnode.node.queues.workers import REFUSALS_SHOWN_MS, REPORT_LASTS_MS
+from tests.support.node.space import exceed_maxmemory
+from tests.support.node.workers import (
+    FETCH,
+    JOB,
+    MARGIN,
+    TAKE_DUE,
+    ask,
+    busy_worker,
+    declared,
+    is_oom,
+    transaction,
+    warnings,
+    with_jobs,
+    with_worker_user,
+)
 from tests.support.small_cluster import led_by
 
 any_node = pytest.mark.parametrize("node", "AB")
-MARGIN = 80_000
-STEP = MARGIN // STEPS
-JOB = "j" * 1_000
-TAKE_DUE = "EVAL return(redis.call('ZREM',KEYS[1],'due')) 1"
+PUSH_IN_SCRIPT = "EVAL return{redis.call('INCR','id'),redis.call('RPUSH',KEYS[1],ARGV[1])} 1 queue:q"
 
 
-def with_jobs(**settings):
-    cluster = led_by("A", value_bytes_max=MARGIN, **settings)
-    ask(cluster, "RPUSH queue:q a b c")
-    return cluster
-
-
-def ask(cluster, command, node="A"):
-    return cluster.client(node, ip="10.0.0.9").ask(command)
-
-
-def busy_worker(cluster, node):
-    worker = cluster.client(node)
-    assert worker.ask("BLPOP queue:q 0") == [b"queue:q", b"a"]
-    return worker
-
-
-def is_oom(reply):
-    return isinstance(reply, str) and "OOM command not allowed" in reply
-
-
-def warnings(cluster):
-    members = [node_info(cluster, id) for id in "ABC"]
-    return " ".join(job_warnings(members, members["ABC".index(cluster.leader)]))
-
-
-# A full disk
-
-
-@any_node
-def test_a_protected_pop_waits_until_the_disks_have_space(node):
-    cluster = with_jobs()
-    fill_disks(cluster)
-    worker = cluster.client(node)
-    assert worker.wait_for("BLPOP queue:q 0.2") is None
-    worker.send("BLPOP queue:q 0")
-    cluster.run(500)
-    assert (worker.take(), ask(cluster, "LLEN queue:q")) == ([], 3)
-    assert "kvnode config set drain_when_full true" in warnings(cluster)
-    free_disks(cluster)
-    assert (worker.take(), warnings(cluster)) == ([[b"queue:q", b"a"]], "")
-
-
-@any_node
-def test_a_setting_lets_workers_drain_a_queue_on_a_full_disk(node):
-    cluster = with_jobs()
-    fill_disks(cluster)
-    worker = cluster.client(node).send("BLPOP queue:q 0")
-    assert ask(cluster, "CONFIG CLUSTERSET drain_when_full true", node) == b"OK"
-    cluster.run(200)
-    assert (worker.take(), worker.ask("LPOP queue:q")) == ([[b"queue:q", b"a"]], b"b")
-    assert "kvnode config set drain_when_full false" in warnings(cluster)
-
-
-def test_a_full_disk_refuses_plain_pops_of_jobs_but_no_other_removal():
-    cluster = with_jobs()
-    ask(cluster, "RPUSH log a b")
-    fill_disks(cluster)
-    assert ask(cluster, "RPOP queue:q").startswith("-MISCONF")
-    removals = ("LPOP log", "BLPOP log 0", "LTRIM queue:q 0 0", "DEL queue:q")
-    assert [ask(cluster, each) for each in removals] == [b"a", [b"log", b"b"], b"OK", 1]
-
-
-@any_node
-def test_a_job_returns_if_the_disks_fill_before_it_is_confirmed(node):
-    cluster = with_jobs()
-    busy_worker(cluster, node)
-    cluster.run(10)
-    fill_disks(cluster)
-    cluster.run(2 * SCAN_MS + 500)
-    assert ask(cluster, "LRANGE queue:q 0 -1") == [b"a", b"b", b"c"]
-
-
-@any_node
-def test_a_worker_can_write_some_retries_on_a_completely_full_disk(node):
-    cluster = with_jobs()
-    worker = busy_worker(cluster, node)
-    fill_disks(cluster, replace(LOW_DISK, free=0))
-    assert ask(cluster, "ZADD retry 1 other", node).startswith("-MISCONF")
-    replies = [worker.ask(f"ZADD retry 1 {JOB}{number}") for number in range(17)]
-    assert replies[:15] == [1] * 15
-    assert replies[-1].startswith("-MISCONF")
-    assert ask(cluster, "DEL retry") == 1
-
-
-@any_node
-def test_celery_can_retry_a_job_on_a_full_disk_but_not_acknowledge_it(node):
-    cluster = with_jobs()
-    busy_worker(cluster, node)
-    fill_disks(cluster)
-    producer, job = cluster.client(node), cluster.client(node)
-    assert sum(type(producer.ask("LPUSH celery new")) is int for _ in range(20)) == NEIGHBOR_RETRIES_MAX
-    assert job.ask("LPUSH celery retry") == NEIGHBOR_RETRIES_MAX + 1
-    assert [*map(job.ask, ["MULTI", "SET celery-task-meta-1 RETRY", "EXEC"])][-1] == [b"OK"]
-    assert [*map(job.ask, ["MULTI", "HDEL unacked 1", "EXEC"])][-1].startswith("-MISCONF")
-
-
-@pytest.mark.parametrize("key", ["rq:job:1", "{app}:job:1"])
-def test_a_full_disk_refuses_all_of_a_retry_by_rq(key):
-    cluster = with_jobs()
-    worker = busy_worker(cluster, "B")
-    fill_disks(cluster)
-    assert str(worker.ask(f"HSET {key} status scheduled")).startswith("-MISCONF")
-    assert worker.ask("HSET huey.results.app 1 error") == 1
-
-
-# maxmemory
+def flood(client, write):
+    """Repeat a write until it has been refused often enough to have fallen behind the workers."""
+    refusals = 0
+    for _ in range(200):
+        if (refusals := refusals + is_oom(client.ask(write))) == 3:
+            return
+    pytest.fail("the write is never refused")
 
 
 @any_node
@@ -180,7 +87,7 @@ def test_fetching_stops_while_running_jobs_can_still_write(node, remedy):
     assert worker.wait_for("BLPOP queue:q 2.5") is None
     assert is_oom(worker.ask("LPOP queue:q"))
     assert is_oom(worker.ask(f"{TAKE_DUE} retry"))
-    assert cluster.client(node).ask("RPUSH queue:q child") == 3
+    assert worker.ask("RPUSH queue:q a") == 3
     assert "until you delete keys or raise maxmemory" in warnings(cluster)
     worker.send("BLPOP queue:q 0")
     ask(cluster, remedy)
@@ -193,7 +100,7 @@ def test_fetching_stops_before_the_large_results_of_jobs_are_refused():
     exceed_maxmemory(cluster)
     worker = busy_worker(cluster, "A")
     worker.ask(f"SET earlier {JOB * 55}")
-    assert cluster.client("A").ask(f"SET result {JOB * 9}") == b"OK"
+    assert worker.ask(f"SET result {JOB * 9}") == b"OK"
     assert worker.wait_for("BLPOP queue:q 2.5") is None
 
 
@@ -202,18 +109,9 @@ def test_the_margin_is_bounded_and_an_election_does_not_renew_it():
     exceed_maxmemory(cluster)
     cluster.run(100)
     worker = busy_worker(cluster, "B")
-    assert [worker.ask(f"SET k{number} {JOB * 10}") for number in range(10)].count(b"OK") == STEPS
+    assert [worker.ask(f"SET k{number} {JOB * 10}") for number in range(10)].count(b"OK") == 7
     cluster.elect("C")
     assert is_oom(worker.wait_for("SET k v"))
-
-
-def test_a_producer_that_was_refused_gets_no_margin_when_a_worker_starts():
-    cluster = with_jobs()
-    exceed_maxmemory(cluster)
-    producer, heartbeat = cluster.client("B"), cluster.client("B")
-    assert all(is_oom(client.ask("SET k v")) for client in [heartbeat, *[producer] * PRODUCER_REFUSALS])
-    busy_worker(cluster, "B")
-    assert (is_oom(producer.ask("SET k v")), heartbeat.ask("SET k v")) == (True, b"OK")
 
 
 @any_node
@@ -223,12 +121,12 @@ def test_a_queue_that_fills_the_memory_drains_beside_a_faster_producer(node):
     pushed = finished = 0
     for _ in range(60):
         pushed += sum(not is_oom(producer.ask(f"RPUSH queue:q {JOB}")) for _ in range(3))
-        if worker.wait_for(f"BLPOP queue:q {FIRST_BREAK_MS / 5_000}"):
+        if worker.wait_for("BLPOP queue:q 0.4"):
             finished += 1
             assert job.ask("INCR finished") == finished
     assert finished > 50
     assert pushed == finished + ask(cluster, "LLEN queue:q")
-    assert cluster["A"].applier.keyspace.memory < 20_000 + STEP
+    assert cluster["A"].applier.keyspace.memory < 20_000 + MARGIN / 2
 
 
 @pytest.mark.parametrize("pop", ["BRPOP queue:q 0", "BRPOPLPUSH queue:q busy 0"])
@@ -240,23 +138,12 @@ def test_a_job_that_took_the_data_far_above_the_limit_can_be_popped_and_recorded
     assert [*map(worker.ask, ["MULTI", f"HSET unacked 1 {JOB * 80}", "EXEC"])][-1] == [1]
 
 
-@pytest.mark.parametrize("registration", ["SADD _kombu.binding.celery q", "HSET app:rq:worker:1 state idle"])
+@pytest.mark.parametrize("registration", ["SADD _kombu.binding.celery q", "HSET shop:worker:1 state idle"])
 def test_a_worker_can_start_above_maxmemory(registration):
     cluster = with_jobs()
     exceed_maxmemory(cluster)
     assert [*map(cluster.client("B").ask, ["MULTI", registration, "EXEC"])][-1] == [1]
     assert ask(cluster, "EVAL return(redis.call('INCR',KEYS[1])) 1 rq:scheduler-lock:default", "B") == 1
-
-
-@any_node
-@pytest.mark.parametrize("schedule", ["schedule", "huey.schedule.app"])
-def test_a_scheduler_takes_a_job_only_if_it_can_enqueue_it(node, schedule):
-    cluster = with_jobs()
-    ask(cluster, f"ZADD {schedule} 1 due")
-    exceed_maxmemory(cluster)
-    scheduler = cluster.client(node)
-    assert is_oom(scheduler.ask(f"{TAKE_DUE} {schedule}"))
-    assert (scheduler.ask(f"{TAKE_DUE} {schedule}"), scheduler.ask("RPUSH queue:q due")) == (1, 4)
 
 
 def test_a_job_may_write_through_another_node_while_its_worker_is_connected():
@@ -271,29 +158,10 @@ def test_a_job_may_write_through_another_node_while_its_worker_is_connected():
     assert is_oom(job.ask("INCR n"))
 
 
-def test_neither_an_earlier_shortage_nor_one_large_result_makes_a_job_a_producer():
-    cluster = with_jobs()
-    job = cluster.client("B")
-    exceed_maxmemory(cluster)
-    assert all(is_oom(job.ask("SET k v")) for _ in range(PRODUCER_REFUSALS))
-    ask(cluster, "CONFIG CLUSTERUNSET maxmemory")
-    cluster.run(100)
-    exceed_maxmemory(cluster)
-    busy_worker(cluster, "B")
-    assert (job.ask(f"SET result {JOB * 20}"), job.ask("RPUSH queue:q child")) == (b"OK", 3)
-
-
-def test_the_cache_is_not_sampled_while_there_is_no_producer_to_forget(monkeypatch):
-    cluster, samples = with_cache(), []
-    monkeypatch.setattr("kvnode.node.cache.cache.cache_memory", lambda *_: samples.append(cluster.now_ms) or 0)
-    cluster.run(2_500)
-    assert samples == []
-
-
 @any_node
 def test_a_bullmq_worker_that_never_blocks_is_known_before_the_memory_fills(node):
     cluster = with_jobs()
-    assert cluster.client(node).ask(f"EVAL return(1) 11 {'k ' * 9} bull:q:limiter bull:q:marker") == 1
+    assert cluster.client(node).ask(f"EVAL return(1) 11 {'k ' * 9} bull:q:limiter bull:q:stalled") == 1
     exceed_maxmemory(cluster)
     assert cluster.client(node).ask("SET result v") == b"OK"
 
@@ -323,21 +191,234 @@ def test_keys_that_resemble_those_of_a_library_cannot_take_unlimited_memory():
     cluster = with_jobs(drain_when_full=1)
     exceed_maxmemory(cluster)
     assert is_oom(ask(cluster, "SET mail:unacked:1 v"))
+    assert any(is_oom(ask(cluster, f"SET hr:worker:{number} {JOB}")) for number in range(60))
+    assert cluster["A"].applier.keyspace.memory < FETCHING_LEVEL * MARGIN
     script = f"EVAL return(redis.call('RPUSH',KEYS[1],ARGV[1])) 1 schedule {JOB * 50}"
-    assert [*map(is_oom, map(cluster.client("B").ask, [script] * 4))] == [True, False, False, True]
+    assert [*map(is_oom, map(cluster.client("B").ask, [script] * 4))] == [True] * 4
 
 
 @any_node
-def test_bullmq_finishes_its_job_in_a_break_but_fetches_no_other(node):
+def test_bullmq_finishes_its_job_in_a_full_margin_but_fetches_no_other(node):
     cluster = with_jobs()
     ask(cluster, "ZADD urgent 1 u")
     exceed_maxmemory(cluster)
     calls = "redis.call('INCR','finished'),redis.call('ZPOPMIN','urgent'),redis.call('RPOPLPUSH','queue:q','active')"
-    script, worker = f"EVAL return{{{calls}}} 2 bull:q:limiter bull:q:marker", cluster.client(node)
-    assert cluster.client(node).wait_for("BZPOPMIN bull:q:marker 0.01") is None
-    worker.ask(f"SET result {JOB * 11}")
+    script, worker = f"EVAL return{{{calls}}} 1 {{shop}}:q:stalled", cluster.client(node)
+    assert cluster.client(node).wait_for("BZPOPMIN {shop}:q:marker 0.01") is None
+    assert worker.ask(f"EVAL return(redis.call('SET','result',ARGV[1])) 1 {{shop}}:q:stalled {JOB * 62}") == b"OK"
     assert worker.ask(script) == [1, [], None]
-    assert "for up to about a minute" in warnings(cluster)
-    assert ask(cluster, "EVAL return(redis.call('ZPOPMIN','urgent')) 0") == [b"u", b"1"]
-    cluster.run(FIRST_BREAK_MS)
+    assert "until you delete keys" in warnings(cluster)
+    assert ask(cluster, "EVAL return{redis.call('ZPOPMIN','urgent'),redis.call('DEL','result')} 0") == [[b"u", b"1"], 1]
     assert worker.ask(script) == [2, [], b"c"]
+
+
+# Producers
+
+
+@any_node
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("write", ["RPUSH queue:q", PUSH_IN_SCRIPT])
+def test_no_flood_of_jobs_stops_the_fetching_or_a_retry(node, is_shared, write):
+    cluster = with_jobs()
+    exceed_maxmemory(cluster)
+    worker = busy_worker(cluster, node)
+    producer = worker if is_shared else cluster.client(node)
+    for number in range(30):
+        flood(producer, f"{write} {JOB}{'x' * 200 * number}")
+        job = worker.ask("BLPOP queue:q 0")[1]
+    assert type(worker.ask([b"RPUSH", b"queue:q", job])) is int
+    assert cluster.client(node).ask("SET result v") == b"OK"
+    assert "config set worker_user" in warnings(cluster)
+
+
+@any_node
+def test_a_queue_drains_after_many_producers_at_its_workers_address_have_outrun_it(node):
+    cluster = with_jobs()
+    exceed_maxmemory(cluster)
+    worker, producers = busy_worker(cluster, node), [cluster.client(node) for _ in range(40)]
+    for _ in range(5):
+        for producer in producers:
+            producer.ask(f"RPUSH queue:q {JOB}")
+        assert worker.ask("BLPOP queue:q 0")
+    assert all(worker.wait_for("BLPOP queue:q 0.1") for _ in range(ask(cluster, "LLEN queue:q")))
+
+
+@any_node
+@pytest.mark.parametrize("ip", ["127.0.0.1", "10.0.0.9"])
+@pytest.mark.parametrize(
+    "write",
+    [
+        f"APPEND k {JOB}",
+        f"APPEND k {JOB * 30}",
+        f"APPEND app:worker:1 {JOB}",
+        "SETRANGE k 70000 x",
+        f"EVAL return{{redis.call('DEL','x'),redis.call('APPEND','k',ARGV[1])}} 0 {JOB}",
+    ],
+    ids=lambda write: f"{write[:20]}-{len(write)}",
+)
+def test_no_other_writes_of_a_producer_stop_the_fetching(node, ip, write):
+    cluster = with_jobs()
+    exceed_maxmemory(cluster)
+    worker = cluster.client(node, ip="127.0.0.1")
+    assert worker.ask("BLPOP queue:q 0")[1] == b"a"
+    for _ in range(3):
+        flood(cluster.client(node, ip=ip), write)
+    replies = worker.ask("BLPOP queue:q 0")[1], worker.ask("SET error v"), worker.ask("RPUSH queue:q b")
+    assert replies == (b"b", b"OK", 2)
+
+
+@any_node
+def test_a_job_can_push_on_a_connection_of_its_own_while_a_faster_producer_is_refused(node):
+    cluster = with_jobs()
+    exceed_maxmemory(cluster)
+    worker, job, producer = busy_worker(cluster, node), cluster.client(node), cluster.client(node)
+    for _ in range(30):
+        flood(producer, f"RPUSH queue:q {JOB}")
+        for _ in range(3):
+            assert worker.ask("BRPOP queue:q 0")
+        assert type(job.ask(f"RPUSH queue:q {JOB}")) is int
+
+
+@any_node
+def test_a_connection_puts_back_no_more_than_it_has_taken(node):
+    cluster = with_jobs()
+    ask(cluster, f"LPUSH queue:q {JOB}")
+    exceed_maxmemory(cluster)
+    worker = cluster.client(node)
+    assert worker.ask("BLPOP queue:q 0")[1] == JOB.encode()
+    worker.ask(f"SET result {JOB * 40}")
+    pushes = [worker.ask(f"RPUSH queue:q {job}") for job in (JOB * 2, JOB, JOB)]
+    assert [*map(is_oom, pushes)] == [True, False, True]
+
+
+@any_node
+@pytest.mark.parametrize("fetch", ["BRPOP mail 0", "BRPOPLPUSH mail busy 0"])
+def test_the_worker_of_an_unknown_queue_gets_shares_too(node, fetch):
+    cluster = with_jobs()
+    ask(cluster, "RPUSH mail a b")
+    exceed_maxmemory(cluster)
+    worker = cluster.client(node)
+    assert not is_oom(worker.ask(fetch))
+    assert cluster.client(node).ask("SET result v") == b"OK"
+    flood(worker, f"APPEND result {JOB}")
+    assert "no jobs" not in warnings(cluster)
+
+
+def test_the_warning_about_refused_writes_ends_after_an_hour():
+    cluster = with_jobs()
+    exceed_maxmemory(cluster)
+    assert is_oom(ask(cluster, "SET k v"))
+    assert warnings(cluster) == ""
+    flood(busy_worker(cluster, "B"), f"RPUSH queue:q {JOB}")
+    cluster.run(2_000)
+    assert "(3 so far)" in warnings(cluster)
+    cluster["B"].services.waiters.workers._refused_ms -= REFUSALS_SHOWN_MS
+    cluster.run(1_100)
+    assert warnings(cluster) == ""
+
+
+# Schedulers
+
+
+@any_node
+@pytest.mark.parametrize("schedule", ["schedule", "{shop}:schedule", "later"])
+def test_a_due_job_stays_or_is_queued(node, schedule):
+    cluster = with_jobs()
+    ask(cluster, f"ZADD {schedule} 1 first 2 second")
+    exceed_maxmemory(cluster)
+    cluster.run(100)
+    scheduler, producer = (cluster.client(node, ip="10.0.0.9") for _ in range(2))
+    assert scheduler.ask(f"{TAKE_DUE} {schedule}") == b"first"
+    assert is_oom(producer.ask("RPUSH queue:q other"))
+    assert busy_worker(cluster, node).ask(f"SET result {JOB * 62}") == b"OK"
+    assert transaction(scheduler, "SADD queues q", "RPUSH queue:q first,enqueued_at") == [1, 3]
+    assert is_oom(scheduler.ask(f"{TAKE_DUE} {schedule}"))
+    assert ask(cluster, f"ZRANGE {schedule} 0 -1") == [b"second"]
+
+
+# worker_user
+
+
+@any_node
+def test_only_the_declared_user_gets_the_margin_and_not_its_address(node):
+    cluster = with_worker_user()
+    worker, job = declared(cluster, node), declared(cluster, "C")
+    exceed_maxmemory(cluster)
+    assert worker.ask("BLPOP queue:q 0")[1] == b"a"
+    assert is_oom(cluster.client(node).ask("SET k v"))
+    assert (job.ask(f"SET result {JOB * 72}"), job.ask("RPUSH queue:q retry")) == (b"OK", 3)
+    assert warnings(cluster).startswith("Workers get no jobs until you delete keys")
+
+
+@any_node
+def test_a_declared_worker_fetches_nothing_in_any_way_while_its_writes_could_fail(node):
+    cluster = with_worker_user(redeliver_exempt_keys="tokens")
+    for command in ("RPUSH tokens t", "XGROUP CREATE events g 0 MKSTREAM", "XADD events * f v"):
+        ask(cluster, command)
+    worker = declared(cluster, node)
+    exceed_maxmemory(cluster)
+    assert worker.ask(f"{FETCH} mail") == [1, b"a"]
+    worker.ask(f"SET result {JOB * 62}")
+    for blocking in ("BLPOP mail 0.2", "BRPOPLPUSH mail busy 0.2", "XREADGROUP GROUP g c BLOCK 200 STREAMS events >"):
+        assert worker.wait_for(blocking) is None
+    assert all(map(is_oom, (worker.ask("LPOP mail"), worker.ask(f"{FETCH} mail"), transaction(worker, "LPOP mail"))))
+    assert (worker.ask("LLEN mail"), worker.ask("BLPOP tokens 0")) == (2, [b"tokens", b"t"])
+    assert ask(cluster, "LPOP mail") == b"b"
+    worker.send("BLPOP mail 0")
+    ask(cluster, "DEL result")
+    cluster.run(200)
+    assert worker.take() == [[b"mail", b"c"]]
+
+
+@any_node
+def test_a_declared_worker_cannot_acknowledge_a_job_whose_retry_was_refused(node):
+    cluster = with_worker_user()
+    worker = declared(cluster, node)
+    exceed_maxmemory(cluster)
+    flood(worker, f"RPUSH results {JOB * 10}")
+    assert is_oom(worker.ask("LREM mail 1 a"))
+    assert (transaction(worker, "LLEN mail"), ask(cluster, "DEL results"), worker.ask("LREM mail 1 a")) == ([3], 1, 1)
+
+
+def test_status_names_workers_that_do_not_log_in_as_the_declared_user():
+    cluster = with_worker_user()
+    assert declared(cluster, "B").ask("BLPOP queue:q 0")
+    assert warnings(cluster) == ""
+    assert cluster.client("C").ask("BLPOP queue:q 0")
+    assert "without logging in as the worker_user 'jobs' (1 now)" in warnings(cluster)
+
+
+def test_a_connection_that_is_older_than_the_setting_is_declared_too():
+    cluster = with_worker_user()
+    ask(cluster, "CONFIG CLUSTERUNSET worker_user")
+    worker = declared(cluster, "B")
+    assert worker.ask("BLPOP queue:q 0")
+    ask(cluster, "CONFIG CLUSTERSET worker_user jobs")
+    cluster.run(REPORT_LASTS_MS + 2_200)
+    exceed_maxmemory(cluster)
+    assert (is_oom(cluster.client("B").ask("SET k v")), worker.ask("SET k v"), warnings(cluster)) == (True, b"OK", "")
+
+
+def test_the_default_user_cannot_be_declared():
+    assert "producers use too" in ask(with_jobs(), "CONFIG CLUSTERSET worker_user default")
+
+
+# Members of release 0.6.0
+
+
+def test_cluster_version_5_has_only_the_released_tags_and_no_logged_worker_user():
+    cluster = with_jobs(cluster_version_max=5, worker_user="jobs")
+    assert "needs cluster version 6" in ask(cluster, "CONFIG CLUSTERSET worker_user jobs")
+    ask(cluster, "ACL SETUSER jobs on nopass ~* +@all")
+    exceed_maxmemory(cluster)
+    cluster.run(100)
+    clients = busy_worker(cluster, "B"), declared(cluster, "B"), cluster.client("B"), cluster.client("B", ip="10.0.0.9")
+    neighbor_id = clients[2].ask("CLIENT ID")
+    cluster.hold("B>A")
+    for client in clients:
+        client.send("SET k v")
+    cluster.settle()
+    tags = [row[11:] for each in cluster.messages("B>A") for row in getattr(each, "requests", ())]
+    assert tags == [[1], [1], [2 + neighbor_id], []]
+    cluster.heal()
+    assert [is_oom(client.take()[0]) for client in clients] == [False, False, False, True]
