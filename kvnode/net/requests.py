@@ -116,6 +116,10 @@ class Requests:
         """The rest of the argument that is being received, by its declared length."""
         return max(0, self._bulk_size - len(self._held))
 
+    @property
+    def is_inside_last_argument(self) -> bool:
+        return self._arguments_missing == 1 and self._bulk_size != NO_BULK
+
     def is_inside_bulk(self, size: int) -> bool:
         """Whether the next `size` bytes all belong to the argument that is being received."""
         return len(self._held) + size <= self._bulk_size

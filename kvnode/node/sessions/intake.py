@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode.node.context import NodeContext
-from kvnode.node.sessions.memory import SMALL_BYTES
+from kvnode.node.sessions.memory import SMALL_BYTES, next_read_bytes
 from kvnode.node.sessions.requests import WORD_BYTES, Unparsed
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
@@ -28,6 +28,9 @@ PIECE_BYTES: Final = 64 * 1024
 FAVOR_MS: Final = 200.0
 """While memory is tight, one client at a time may finish a large request or transaction. If it has not been a piece
 ahead of the node for this long, twice as many take over, so that slow or stalled clients delay others only briefly."""
+STALL_MS: Final = 10_000.0
+"""While memory is nearly full, there is only one favorite, and others wait this long if it stalls. Each one that took
+over could stall too, with more memory in use. After that they do take over, even if the largest are disconnected."""
 FAVORED_SHARE: Final = 16
 """Clients that stall together, as on one machine, also resume together. What the favorites have yet to send is thus
 limited to half of the free budget. It may always be one part in this many, so that stalled clients are soon passed."""
@@ -40,6 +43,10 @@ UNREAD_MS: Final = 1_000.0
 
 def _waits_for_node(session: Session) -> bool:
     return session.input.unparsed is not None and not session.output.is_backed_up and not session.is_blocked
+
+
+def _may_grow(session: Session) -> bool:
+    return next_read_bytes(session) > SHORT_BYTES
 
 
 def _backlog(session: Session) -> int:
@@ -80,6 +87,7 @@ class Intake:
         self._favored: set[Session] = set()
         self._favored_max = 1
         self._favored_until_ms = 0.0
+        self._stall_ends_ms = 0.0  # when the wait for a stalled favorite ends or has ended, if there is one
         self._earlier_favored: set[Session] = set()  # those that may still have a backlog
         self._backlogged_turn = -1  # the last turn in which `_is_backlogged` was true
         self._leader_ms = self._turn.now_ms  # when the node last knew a leader
@@ -150,6 +158,8 @@ class Intake:
             if session.input.unparsed is None or not self._can_use(session):
                 continue
             if session in self._favored:
+                if len(self._favored) > 1 and self._allows_only_one() and _may_grow(session):
+                    self._favored = {session}
                 if session.input.unparsed.memory >= PIECE_BYTES:
                     self._favored_until_ms = self._turn.now_ms + FAVOR_MS
             elif self._memory.is_tight and session.unfinished_memory() > SMALL_BYTES:
@@ -179,12 +189,19 @@ class Intake:
         if not self._memory.is_tight:
             self._favored.clear()
             self._earlier_favored.clear()
+            self._stall_ends_ms = 0.0
             while self._large:
                 self._ready[self._large.popitem(last=False)[0]] = None
             return
         # The end of a request may have been short input, and a transaction ends only when EXEC runs.
         self._favored = {session for session in self._favored if session.unfinished_memory() > SMALL_BYTES}
         if self._favored and (now_ms < self._favored_until_ms or any(map(_waits_for_node, self._favored))):
+            return
+        if self._waits_for_stalled():
+            self._favored_until_ms = now_ms + FAVOR_MS
+            if not self._is_backlogged():
+                for session in [each for each in self._large if not _may_grow(each)]:
+                    self._favor(session)
             return
         self._favored_max = 2 * self._favored_max if self._favored else 1
         self._favored.clear()
@@ -193,11 +210,31 @@ class Intake:
         self._favored_until_ms = now_ms + FAVOR_MS
         room = max((self._memory.limit - self._memory.used) // 2, self._memory.limit // FAVORED_SHARE)
         while self._large and len(self._favored) < self._favored_max and room > 0:
-            session = self._large.popitem(last=False)[0]
-            room -= session.input.requests.missing_bytes
-            self._favored.add(session)
-            self._earlier_favored.add(session)
-            self._ready[session] = None
+            session = next(iter(self._large))
+            room -= max(session.input.requests.missing_bytes, next_read_bytes(session))
+            self._favor(session)
+
+    def _favor(self, session: Session) -> None:
+        del self._large[session]
+        self._favored.add(session)
+        self._earlier_favored.add(session)
+        self._ready[session] = None
+
+    def _allows_only_one(self) -> bool:
+        return self._memory.is_nearly_full and not 0 < self._stall_ends_ms <= self._turn.now_ms
+
+    def _waits_for_stalled(self) -> bool:
+        """Whether the favorites keep their turn although it is over.
+
+        After one wait in vain, there is no other until nobody is left in line. Dead clients would each cost one."""
+        now_ms = self._turn.now_ms
+        if not self._favored or not self._memory.is_nearly_full:
+            if now_ms < self._stall_ends_ms or not self._large:
+                self._stall_ends_ms = 0.0
+            return False
+        if not self._stall_ends_ms:
+            self._stall_ends_ms = self._favored_until_ms + STALL_MS
+        return self._allows_only_one()
 
     def _is_backlogged(self) -> bool:
         if self._backlogged_turn != self._turn.number:

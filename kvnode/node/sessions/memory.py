@@ -2,7 +2,11 @@
 
     above 1/2    Memory is *tight*. Large requests are read one at a time (intake.py), and large reads wait for room
                  (service/read_queues.py).
+    above 4/5    It is *nearly full*. A large request that stalls keeps its turn for a while.
     above all    The largest holders are disconnected.
+
+The first two levels also count the next read from each client with a large unfinished request. The node cannot refuse
+that read, and clients that have stalled together send it at the same moment.
 
 The total is measured by visiting the sessions, so no counter can drift. Between two measurements, the node only adds up
 what it allocates, to know when the next one is due. docs/internals/design/memory.md lists what is counted.
@@ -19,10 +23,20 @@ from kvnode.node.sessions.session import RemoteSession, Session
 
 SMALL_BYTES = 64 * 1024
 """A request or reply of up to this size does not wait for memory."""
+READ_BYTES: Final = 256 * 1024
+"""The most that the event loop reads from a socket at once."""
 LINK_BYTES_MAX: Final = 16 * 1024 * 1024
 """A member's forwarded requests wait while more than this has yet to be sent to it."""
 MEASURE_MS: Final = 1000.0
 """The longest interval between measurements. While work waits for memory, every sweep is followed by one."""
+
+
+def next_read_bytes(session: Session) -> int:
+    """Return how much one more read may add to the session's unfinished request or transaction."""
+    requests, unparsed = session.input.requests, session.input.unparsed
+    if session.transaction is not None or not requests.is_inside_last_argument:
+        return READ_BYTES
+    return min(READ_BYTES, max(0, requests.missing_bytes - (0 if unparsed is None else unparsed.size)))
 
 
 class Unsent:
@@ -56,7 +70,7 @@ class ClientMemory:
     ) -> None:
         self.limit = node.config.client_memory_limit
         self.used = self.evicted = 0
-        self.is_tight = False  # more than half of the limit is used
+        self.is_tight = self.is_nearly_full = False
         self.is_congested = False
         self.slow_members: set[str] = set()
         self.unsent = Unsent()
@@ -96,6 +110,13 @@ class ClientMemory:
                 scripts.update(session.scripts.large)
         return used + in_flight + sum(scripts.values()) + sum([count() for count in self.shared]), in_flight
 
+    def _next_reads(self) -> int:
+        size = 0
+        for session in self._clients.values():
+            if session.input.unparsed is None and session.unfinished_memory() > SMALL_BYTES:
+                size += next_read_bytes(session)
+        return size
+
     def sweep(self) -> None:
         if self.is_tight or self.is_congested or self.slow_members or self._turn.now_ms >= self._measure_due_ms:
             self.measure_after_bytes = 0
@@ -105,7 +126,9 @@ class ClientMemory:
         self.limit = limit = self._config.client_memory_limit
         self.unsent = self.get_unsent()
         self.used, in_flight = self._total(self.unsent)
-        self.is_tight, self.is_congested = self.used > limit // 2, in_flight > limit // 4
+        expected = self.used + self._next_reads()
+        self.is_tight, self.is_nearly_full = expected > limit // 2, expected > limit * 4 // 5
+        self.is_congested = in_flight > limit // 4
         self.slow_members = {member for member, size in self.unsent.members.items() if size > LINK_BYTES_MAX}
         self._turn.allocated = 0
         self.measure_after_bytes = limit // (32 if self.is_tight else 8)

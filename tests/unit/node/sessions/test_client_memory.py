@@ -1,5 +1,7 @@
 """The memory budget for clients: what it counts, which work waits for it, and who is disconnected."""
 
+from itertools import product
+
 import pytest
 
 from kvnode import log_events
@@ -9,6 +11,7 @@ from kvnode.node import turn
 from kvnode.node.forwarding import sender
 from kvnode.node.service.read_queues import PATIENCE_MS
 from kvnode.node.sessions.memory import LINK_BYTES_MAX, MEASURE_MS, Unsent
+from tests.support.forms import size
 from tests.support.small_cluster import Client, _encode, led_by
 
 LIMIT = 8 * MIB
@@ -205,6 +208,63 @@ def test_uploads_still_take_turns_after_their_clients_have_stalled_together(clus
     """The node lets ever more clients go ahead while none sends anything, as during their garbage collection."""
     monkeypatch.setattr(sender, "WINDOW_BYTES", MIB)
     assert [client.take() for client in upload_together(cluster, at, UPLOAD, 40, stall_ms=stall_ms)] == [[b"OK"]] * 40
+
+
+PART = [b"SET", b"k", bytes(20_000)]
+LARGE_UPLOADS = {
+    "small commands": (_encode("MULTI") + _encode(PART) * 100 + _encode("EXEC"), 102),
+    "large commands": (_encode("MULTI") + UPLOAD * 4 + _encode("EXEC"), 6),
+    "one value": (_encode([b"SET", b"k", bytes(2_000_000)]), 1),
+    "many values": (_encode([b"MSET", *PART[1:] * 100]), 1),
+}
+
+
+def roomy_cluster():
+    """Return a cluster whose budget has room for one full read from each of sixty clients, and as much again."""
+    sizes = dict.fromkeys(("output_bytes_max", "request_bytes_max", "script_memory_bytes_max"), 16 * MIB)
+    return led_by("A", client_memory_bytes_max=32 * MIB, value_bytes_max=8 * MIB, **sizes)
+
+
+def send_for(cluster, sent, data, ms, read_bytes=250_000):
+    """Let each client send `data` as fast as the node reads it, for up to `ms`. `sent` has their positions."""
+    until_ms = cluster.now_ms + ms
+    while cluster.now_ms < until_ms:
+        left = [client for client, start in sent.items() if start < len(data) and not client.is_closed]
+        ready = [client for client in left if client.id not in client.host._held]
+        for client in ready:
+            client.send_bytes(piece := data[sent[client] : sent[client] + read_bytes])
+            sent[client] += len(piece)
+        cluster.run(1 if ready else 50)
+
+
+STALLS = size(
+    [("A", "small commands", 300_000), ("B", "large commands", 1_000_000)],
+    list(product("AB", LARGE_UPLOADS, [100_000, 1_000_000])),
+    long=list(product("AB", LARGE_UPLOADS, [50_000, 100_000, 300_000, 1_000_000, 1_990_000])),
+)
+
+
+@pytest.mark.parametrize(("at", "what", "stall_at"), STALLS)
+@pytest.mark.parametrize("read_bytes", size([250_000], [250_000], long=[32 * KIB, 250_000]))
+def test_uploads_take_turns_wherever_their_clients_stall_together(monkeypatch, at, what, stall_at, read_bytes):
+    monkeypatch.setattr(sender, "WINDOW_BYTES", MIB)
+    cluster, (data, replies) = roomy_cluster(), LARGE_UPLOADS[what]
+    sent = {cluster.client(at): 0 for _ in range(60)}
+    send_for(cluster, sent, data[:stall_at], 5000, read_bytes)
+    send_for(cluster, sent, data, 15_000, read_bytes)
+    assert [len(client.replies) for client in sent] == [replies] * 60
+    assert {str(client.take()[-1]).count("OK") for client in sent} == {max(1, replies - 2)}
+
+
+@pytest.mark.parametrize("stall_at", [300_000, 1_500_000])
+def test_clients_that_never_resume_delay_other_uploads_only_once(stall_at):
+    cluster, (data, replies) = roomy_cluster(), LARGE_UPLOADS["large commands"]
+    send_for(cluster, {cluster.client("A"): 0 for _ in range(60)}, data[:stall_at], 100)
+    assert cluster.client("A").ask("SET short 1") == b"OK"
+    sent = {cluster.client("A"): 0 for _ in range(3)}
+    send_for(cluster, sent, data, 15_000)
+    assert [len(client.replies) for client in sent] == [replies] * 3
+    assert info(cluster, "A", "client_memory_bytes") <= 32 * MIB
 
 
 @anywhere
