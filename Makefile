@@ -14,7 +14,7 @@ PIP := $(BIN)/python -m pip --quiet --disable-pip-version-check
 PROGRAMS := $(VENV)/programs
 NODE_LIBRARIES := $(if $(shell command -v npm 2>/dev/null),$(PROGRAMS)/.node)
 LIBRARIES := $(PROGRAMS)/.python $(PROGRAMS)-queues/.python $(PROGRAMS)-arq/.python $(PROGRAMS)-celery56/.python \
-  $(NODE_LIBRARIES)
+  $(PROGRAMS)-huey36/.python $(NODE_LIBRARIES)
 REDIS_SERVERS := $(if $(shell command -v micromamba 2>/dev/null),$(VENV)/redis-7.4/.done $(VENV)/redis-8.8/.done)
 PYTEST := $(BIN)/pytest -rfEs
 # With psutil installed, `-n auto` would count physical cores, including those that this process may not use.

@@ -62,6 +62,7 @@ WORKER_COUNTS: Final = 5
 WORKER_MARGIN: Final = 5
 
 CACHE_POLICIES: Final = 6
+OTHER_QUEUES: Final = 6
 WORKER_USER: Final = 6
 
 SUPPORTED: Final = 6

@@ -79,3 +79,6 @@ def _warnings(overview: Overview, member: Answer, report: Report) -> Iterator[st
         is_old = overview.leader is not None and overview.view.cluster_version < versions.WORKER_COUNTS
         reason = f", because that needs cluster version {versions.WORKER_COUNTS}" if is_old else ""
         yield f"The workers that are connected to {uncounted} could not be counted{reason}."
+    has_others = any(row["library"] == "other" for row in report["queues"])
+    if has_others and overview.leader is not None and overview.view.cluster_version < versions.OTHER_QUEUES:
+        yield f"Counting the workers of other libraries' queues needs cluster version {versions.OTHER_QUEUES}."

@@ -19,14 +19,16 @@ NAMES = {
     "celery-prefix": "shop:mail",
     "celery-separator": "mail",
     "celery-no-priorities": "mail",
+    "celery-hash-tag": "{celery}",
     "rq": "rq:queue:mail",
     "rq-prefix": "{shop}:queue:mail",
     "huey": "huey.redis.mail",
+    "huey-acks": "huey.redis.mail",
     "huey-priorities": "huey.redis.mail",
     "sidekiq": "queue:mail",
     "bullmq": "{shop}:mail",
 }
-PROGRAMS = {"sidekiq": "usage-sidekiq.rb", "bullmq": "usage-bullmq.mjs"}
+PROGRAMS = {"sidekiq": "usage-sidekiq.rb", "bullmq": "usage-bullmq.mjs", "bull": "usage-bull.mjs"}
 
 
 @pytest.fixture
@@ -40,12 +42,17 @@ def command(cluster: Cluster, case: str, action: str) -> list[str]:
     """The library uses the leader, whereas the tool asks the follower."""
     program = PROGRAMS.get(case, "usage_queues.py")
     url = "redis://{}:{}/0".format(*cluster.address(cluster.wait_for_leader()))
-    return [interpreter(program, "" if case in PROGRAMS else "queues"), str(HERE / program), url, case, action]
+    libraries = "" if case in PROGRAMS else "huey36" if case == "huey-acks" else "queues"
+    return [interpreter(program, libraries), str(HERE / program), url, case, action]
+
+
+def report(cluster: Cluster) -> dict:
+    return json.loads(done("usage", "--json", "--timeout=30", "--cluster", cluster.spec))
 
 
 def wait_for_queue(cluster: Cluster, **expected: object) -> dict:
     def matching() -> dict | None:
-        queues = json.loads(done("usage", "--json", "--timeout=30", "--cluster", cluster.spec))["queues"]
+        queues = report(cluster)["queues"]
         print(queues)
         return queues[0] if len(queues) == 1 and expected.items() <= queues[0].items() else None
 
@@ -63,11 +70,34 @@ def test_a_queue_is_found_with_no_worker_a_busy_one_and_a_waiting_one(cluster: C
         row = wait_for_queue(cluster, waiting_workers=0, busy_workers=1, state="draining")
         assert row["unconsumed_ms"] < row["observed_ms"]
         client.set("go", 1)
-        # Without priorities and messages, nothing shows that a pop is Celery's.
-        wait_for_queue(cluster, depth=0, waiting_workers=int(case != "celery-no-priorities"))
+        wait_for_queue(cluster, depth=0, waiting_workers=1)
     finally:
         kill_group(worker)
     wait_for_queue(cluster, waiting_workers=0, busy_workers=0)
+
+
+@pytest.mark.parametrize(("case", "key"), [("dramatiq", "dramatiq:mail"), ("bull", "bull:mail:wait")])
+def test_the_queue_of_an_unknown_library_is_found_by_its_length_and_can_be_declared(cluster, case, key) -> None:
+    subprocess.run(command(cluster, case, "fill"), env=ENVIRONMENT, check=True)
+    eventually(lambda: [(row["name"], row["depth"]) for row in report(cluster)["possible_queues"]] == [(key, 12)], key)
+    cluster.client("A").execute_command("CONFIG", "CLUSTERSET", "redeliver_extra_keys", key)
+    wait_for_queue(cluster, name=key, library="other", found_by="declaration", depth=12, state="no workers")
+    worker = subprocess.Popen(command(cluster, case, "work"), env=ENVIRONMENT, process_group=0)
+    try:
+        wait_for_queue(cluster, state="draining")
+    finally:
+        kill_group(worker)
+
+
+def test_the_queue_of_an_unknown_library_is_found_by_its_blocked_worker(cluster: Cluster) -> None:
+    worker = subprocess.Popen(command(cluster, "bull", "work"), env=ENVIRONMENT, process_group=0)
+    try:
+        wait_for_queue(cluster, name="bull:mail:wait", found_by="pops", depth=0, waiting_workers=1)
+        subprocess.run(command(cluster, "bull", "fill"), env=ENVIRONMENT, check=True)
+        wait_for_queue(cluster, depth=11, busy_workers=1)
+    finally:
+        kill_group(worker)
+    wait_for_queue(cluster, depth=11, busy_workers=0)
 
 
 def test_a_paused_queue_keeps_its_depth(cluster: Cluster) -> None:
@@ -88,5 +118,5 @@ def test_rq_with_its_own_prefix_gets_a_receipt_for_every_job(cluster: Cluster, t
         eventually(lambda: client.zcard("shop:finished:mail") == 12, "all jobs have run")
     finally:
         kill_group(worker)
-    log = done("inspect-log", "--json", tmp_path / "cluster" / cluster.wait_for_leader())
+    log = done("inspect-log", "--json", str(tmp_path / "cluster" / cluster.wait_for_leader()))
     assert log.count('"HSET", "key": "kvnode:receipts"') == 12

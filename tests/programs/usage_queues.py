@@ -1,9 +1,10 @@
-"""Fills or serves a queue of Celery, RQ or huey for test_usage.py: `usage_queues.py URL LIBRARY fill|work`.
+"""Fills or serves a queue of a Python library for test_usage.py: `usage_queues.py URL LIBRARY fill|work`.
 
 There are 12 jobs, each of which runs until the key `go` exists.
 """
 
 import os
+import signal
 import sys
 import time
 from functools import partial
@@ -22,15 +23,15 @@ def job():
             time.sleep(0.1)
 
 
-def celery(**options):
+def celery(queue="mail", **options):
     from celery import Celery
 
     app = Celery(broker=URL, broker_transport_options=options, worker_prefetch_multiplier=1)
     task = app.task(name="job")(job)
     if ACTION == "work":
-        app.worker_main(["-q", "worker", "-Q", "mail", "-c", "1", "--without-mingle"])
+        app.worker_main(["-q", "worker", "-Q", queue, "-c", "1", "--without-mingle"])
     for number in range(JOBS):
-        task.apply_async(queue="mail", priority=number % 10, reply_to=LONG, headers={"trace": LONG})
+        task.apply_async(queue=queue, priority=number % 10, reply_to=LONG, headers={"trace": LONG})
 
 
 def rq(prefix="rq", others=()):
@@ -44,15 +45,28 @@ def rq(prefix="rq", others=()):
         queue.enqueue("usage_queues.job")
 
 
-def huey(kind):
+def huey(kind, **options):
     import huey
 
-    app = getattr(huey, kind)("mail", url=URL)
+    app = getattr(huey, kind)("mail", url=URL, **options)
     task = app.task()(job)
     if ACTION == "work":
         app.create_consumer().run()
     for _ in range(JOBS):
         task()
+
+
+def dramatiq():
+    import dramatiq
+    from dramatiq.brokers.redis import RedisBroker
+
+    broker = RedisBroker(url=URL)
+    actor = dramatiq.actor(job, queue_name="mail", broker=broker)
+    if ACTION == "work":
+        dramatiq.Worker(broker, worker_threads=1).start()
+        signal.pause()
+    for _ in range(JOBS):
+        actor.send()
 
 
 if __name__ == "__main__":
@@ -61,10 +75,13 @@ if __name__ == "__main__":
         "celery-prefix": partial(celery, global_keyprefix="shop:"),
         "celery-separator": partial(celery, sep=":", priority_steps=list(range(10))),
         "celery-no-priorities": partial(celery, priority_steps=[0]),
+        "celery-hash-tag": partial(celery, "{celery}"),
+        "dramatiq": dramatiq,
         "rq": rq,
         "rq-prefix": partial(rq, "{shop}"),
         "rq-shop": partial(rq, "shop"),
         "rq-shop-two-queues": partial(rq, "shop", ["other"]),
         "huey": partial(huey, "RedisHuey"),
+        "huey-acks": partial(huey, "RedisHuey", acks=True),
         "huey-priorities": partial(huey, "PriorityRedisHuey"),
     }[LIBRARY]()

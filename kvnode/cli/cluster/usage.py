@@ -21,6 +21,12 @@ HIDDEN = "(hidden)"
 EVICTABLE = "The evictable queues are declared as cache, so their jobs can be lost. Narrow that declaration."
 MEMORY_HEADER = ("db", "memory", "share", "no TTL", "cache", "keys")
 QUEUES_HEADER = ("db", "depth", "growth/s", "waiting", "busy", "state", "library", "queue")
+POSSIBLE_HEADER = ("db", "length", "growth/s", "type", "library", "key")
+KNOWN = "stream groups and the queues of known job libraries"
+SEARCHED = (
+    f"The search covered {KNOWN}, the keys in redeliver_extra_keys, the keys on which clients have blocked, and the "
+    "longest lists and sorted sets."
+)
 
 Cells = tuple[str, ...]
 
@@ -46,8 +52,9 @@ def usage(
 ) -> None:
     """Show the memory by database and key prefix, the largest keys, and the job queues.
 
-    It finds the queues of Celery, RQ, Sidekiq, BullMQ and huey, and the consumer groups of streams, even if no worker
-    runs. The columns waiting and busy count the connections of their workers at all members.
+    It finds the queues of Celery, RQ, Sidekiq, BullMQ and huey, the consumer groups of streams, the keys in
+    redeliver_extra_keys, and the keys on which clients have blocked. The columns waiting and busy count the connections
+    of their workers at all members. It also shows the longest other lists and sorted sets, which may be queues too.
 
     One member answers from its own data, so this needs no quorum. The user needs +info and +usage, and sees only the
     names of the keys that it may read.
@@ -62,7 +69,7 @@ def usage(
     if as_json:
         echo(json.dumps(report, indent=2))
     else:
-        echo(joined([*_memory(report), "", *_queues(report), *_notes(report)]))
+        echo(joined([*_memory(report), "", *_queues(report), *_search(report), *_notes(report)]))
 
 
 def _table(header: Cells, rows: list[Cells], numbers: Container[int]) -> list[str]:
@@ -108,30 +115,53 @@ def _memory(report: Report) -> Iterator[str]:
 def _queues(report: Report) -> Iterator[str]:
     queues = report["queues"]
     if not queues:
-        yield "No job queue or stream group was found."
+        yield "No key is known to be a job queue."
         return
     jobs, seconds = sum(row["depth"] for row in queues), max(row["observed_ms"] for row in queues) / 1000
     where = f"the {len(queues)} deepest queues" if report["has_more_queues"] else count(len(queues), "queue")
     yield f"Queues: {count(jobs, 'job')} in {where}, observed for {seconds:.0f} s."
     yield from _table(QUEUES_HEADER, [_queue(row) for row in queues], range(5))
-    if unserved := sum(row["depth"] for row in queues if row["state"] == "no workers"):
-        yield ""
-        yield styled(f"{count(unserved, 'job has', 'jobs have')} no worker.", fg="red")
 
 
 def _queue(row: dict[str, Any]) -> Cells:
-    growth = "-" if row["growth_per_s"] is None else f"{row['growth_per_s']:+,.1f}" if row["growth_per_s"] else "0"
     name = _name(row["name"]) + ("" if row["group"] is None else f" (group {row['group']})")
     state = row["state"] + (", evictable" if row["is_cache"] else "")
     workers = str(row["waiting_workers"]), str(row["busy_workers"])
-    return str(row["db"]), f"{row['depth']:,}", growth, *workers, state, row["library"], name
+    return str(row["db"]), f"{row['depth']:,}", _growth(row), *workers, state, _library(row), name
+
+
+def _growth(row: dict[str, Any]) -> str:
+    return "-" if row["growth_per_s"] is None else f"{row['growth_per_s']:+,.1f}" if row["growth_per_s"] else "0"
+
+
+def _library(row: dict[str, Any]) -> str:
+    return f"like {row['resembles']}" if row.get("resembles") else str(row.get("library", "other"))
+
+
+def _search(report: Report) -> Iterator[str]:
+    """Say what was searched, and show the keys that only their length suggests."""
+    yield ""
+    if "possible_queues" not in report:
+        yield f"The search covered only {KNOWN}, because {report['node']} runs an earlier release."
+        return
+    yield SEARCHED
+    if rows := report["possible_queues"]:
+        yield "These may be queues too. Add a queue to redeliver_extra_keys to get its state and its metrics."
+        cells: list[Cells] = [
+            (str(row["db"]), f"{row['depth']:,}", _growth(row), row["type"], _library(row), _name(row["name"]))
+            for row in rows
+        ]
+        yield from _table(POSSIBLE_HEADER, cells, range(3))
 
 
 def _notes(report: Report) -> list[str]:
-    notes: list[str] = [styled(warning, fg="yellow") for warning in report["warnings"]]
+    notes: list[str] = []
+    if unserved := sum(row["depth"] for row in report["queues"] if row["state"] == "no workers"):
+        notes.append(styled(f"{count(unserved, 'job has', 'jobs have')} no worker.", fg="red"))
+    notes += [styled(warning, fg="yellow") for warning in report["warnings"]]
     if any(row["is_cache"] for row in report["queues"]):
         notes.append(styled(EVICTABLE, fg="red"))
-    names = {"prefixes": "prefix", "largest_keys": "key", "queues": "name"}
-    if any(row[field] is None for table, field in names.items() for row in report[table]):
+    names = {"prefixes": "prefix", "largest_keys": "key", "queues": "name", "possible_queues": "name"}
+    if any(row[field] is None for table, field in names.items() for row in report.get(table, ())):
         notes.append("The hidden names belong to keys that this user may not read.")
     return ["", *notes] if notes else []

@@ -50,7 +50,8 @@ class Queues:
         self._turn = node.turn
         self._peers = peers
         self._settings = ("", "", "")
-        self._protected = self._declared = self._exempt = PatternSet(())
+        self._protected = self._exempt = PatternSet(())
+        self._declared: PatternSet | None = None
         self._harmless = PatternSet(key_patterns(HARMLESS_KEYS))
         self._words: set[bytes] = set()  # such as @celery
         self._is_on = False
@@ -66,7 +67,8 @@ class Queues:
             self._settings = settings
             patterns = key_patterns(config.redeliver_keys) + key_patterns(config.redeliver_extra_keys)
             self._is_on, self._words = bool(patterns), {each for each in patterns if each.startswith(b"@")}
-            self._declared = PatternSet(sorted(set(patterns) - {b"*", *key_patterns(PROTECTED_KEYS)}))
+            own = sorted(set(patterns) - {b"*", *key_patterns(PROTECTED_KEYS)})
+            self._declared = PatternSet(own) if own else None
             self._protected, self._exempt = PatternSet(patterns), PatternSet(key_patterns(config.redeliver_exempt_keys))
             self._listed = {queue: pop for queue, pop in self._listed.items() if self.verdict(pop[1]) is None}
 
@@ -116,10 +118,13 @@ class Queues:
 
     # What `kvnode usage` asks
 
-    def declared(self) -> PatternSet:
-        """Return the operator's own patterns for queues. The defaults and `*` do not say that a key is one."""
+    def declared(self) -> PatternSet | None:
+        """Return the operator's own patterns for queues, if any. The defaults and `*` do not say that a key is one."""
         self._read_settings()
         return self._declared
+
+    def is_declared(self, key: bytes) -> bool:
+        return (declared := self.declared()) is not None and declared.matches(key)
 
     def holds_no_jobs(self, key: bytes) -> bool:
         self._read_settings()

@@ -3,6 +3,8 @@
 A sample alone would miss one huge key among millions, so the census looks at the type and size of every value. Only
 the costly step, grouping by prefix, uses a sample. That has every large key, and every nth of the others.
 
+A queue that nothing identifies is still a long list or sorted set, so the census keeps the longest of those too.
+
 Writes continue meanwhile, so the result is not a snapshot.
 """
 
@@ -13,21 +15,27 @@ from heapq import nlargest
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
+from kvnode.access.patterns import PatternSet
 from kvnode.node.cache.rules import CacheRules
 from kvnode.node.usage.backlog import depth_of
-from kvnode.node.usage.libraries import QUEUE_CLASSES, Queue, candidates, queues_in
+from kvnode.node.usage.libraries import OTHER, QUEUE_CLASSES, Queue, candidates, may_be_other_queue, queues_in
 from kvnode.node.usage.prefixes import Group, Key, group_by_prefix
 from kvnode.store.database import Database
 from kvnode.store.execution.slicing import Work
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.table import memory_of
-from kvnode.store.types.registry import type_name
+from kvnode.store.types.lists import LIST
+from kvnode.store.types.registry import type_name, type_of
+from kvnode.store.types.sorted_sets import SORTED_SET
 
 SAMPLE_KEYS: Final = 10_000
 """The size of the sample, which the databases share in proportion to their keys."""
 DATABASE_SAMPLE_KEYS_MIN: Final = 1_000
 LARGEST_MAX: Final = 10
 QUEUES_MAX: Final = 100
+LONGEST_MAX: Final = 10
+LENGTH_MIN: Final = 10
+"""The census keeps ten lists and ten sorted sets, if they have at least ten elements."""
 BATCH_KEYS: Final = 500
 """The values of a batch stay in the CPU's cache between the passes over them."""
 DICT_STRIDE: Final = 16
@@ -53,13 +61,16 @@ class Census:
 
     It holds no database between slices. After a flush, it would otherwise free all those keys in one step."""
 
-    def __init__(self, keyspace: KeySpace, rules: CacheRules) -> None:
+    def __init__(self, keyspace: KeySpace, rules: CacheRules, declared: PatternSet | None) -> None:
         self.databases: list[DatabaseUsage] = []
         self.largest: list[Key] = []
         self.queues: dict[Queue, int] = {}  # the deepest queues, with their depths
+        self.longest: dict[str, list[tuple[int, Queue]]] = {LIST.name: [], SORTED_SET.name: []}  # with their lengths
         self.is_sampled = False
         self._keyspace = keyspace
         self._rules = rules
+        self._declared = declared
+        self._lengths_min: dict[type, int] = dict.fromkeys((*LIST.classes, *SORTED_SET.classes), LENGTH_MIN)
         self._largest_bytes_min = 0  # A smaller value cannot be among the largest.
         # The state for the current database
         self._number = 0
@@ -136,10 +147,13 @@ class Census:
             self._add_largest([self._describe(keys[at], values[at]) for at in places])
         yield len(keys) + SAMPLED_WORK * len(weights)
         if not classes.isdisjoint(QUEUE_CLASSES):
-            for key, value in candidates(keys, values):
-                for queue in queues_in(self._number, self._db, key, value):
+            for key, value in candidates(keys, values, self._lengths_min, self._declared):
+                queues = queues_in(self._number, self._db, key, value)
+                for queue in queues:
                     self._add_queue(queue)
                     yield QUEUE_WORK
+                if not queues and type(value) in self._lengths_min:
+                    self._add_other(Queue(self._number, OTHER, key), value)
                 yield SAMPLED_WORK
 
     def _describe(self, name: bytes, value: Any, weight: int = 1) -> Key:
@@ -151,6 +165,15 @@ class Census:
         self.largest = nlargest(LARGEST_MAX, self.largest + keys)
         if len(self.largest) == LARGEST_MAX:
             self._largest_bytes_min = self.largest[-1].value_bytes + 1
+
+    def _add_other(self, queue: Queue, value: Any) -> None:
+        if self._declared is not None and self._declared.matches(queue.name) and may_be_other_queue(queue.name):
+            self._add_queue(queue)
+        elif value.count >= self._lengths_min[type(value)]:
+            kind = type_of(value)
+            longest = self.longest[kind.name] = nlargest(LONGEST_MAX, [*self.longest[kind.name], (value.count, queue)])
+            if len(longest) == LONGEST_MAX:
+                self._lengths_min.update(dict.fromkeys(kind.classes, longest[-1][0] + 1))
 
     def _add_queue(self, queue: Queue) -> None:
         if queue.separator:

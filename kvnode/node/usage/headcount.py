@@ -14,14 +14,22 @@ from kvnode import versions
 from kvnode.node.context import NodeContext
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.peers import WorkerCounts, WorkerCountsWanted
+from kvnode.node.queues.queues import Queues
 from kvnode.node.queues.waiters import Waiters
-from kvnode.node.usage.libraries import Queue, queues_awaited
+from kvnode.node.usage.backlog import depth_of
+from kvnode.node.usage.libraries import OTHER, Queue, queues_awaited
 from kvnode.store.execution.slicing import Work, paced
 
 COUNTS_LAST_MS: Final = 15_000.0
 REPORT_BYTES_MAX: Final = 48 * 1024
 ROW_BYTES: Final = 32
 DEMAND_WORK: Final = 4
+EMPTY_OTHERS_MAX: Final = 20
+"""Many clients may each wait for a reply on a key of their own. Such empty keys must not displace the queues."""
+
+
+def _row_bytes(queue: Queue) -> int:
+    return ROW_BYTES + len(queue.name) + len(queue.group)
 
 
 class Headcount:
@@ -29,18 +37,26 @@ class Headcount:
 
     `is_complete` is false if such a member is reachable, and so may well have workers."""
 
-    def __init__(self, node: NodeContext, peers: Peers, waiters: Waiters, is_reachable: Callable[[str], bool]) -> None:
+    def __init__(
+        self, node: NodeContext, peers: Peers, queues: Queues, waiters: Waiters, is_reachable: Callable[[str], bool]
+    ) -> None:
         self.waiting: Counter[Queue] = Counter()
         self.busy: Counter[Queue] = Counter()
         self.uncounted: list[str] = []
         self.is_complete = False
         self._node, self._peers, self._waiters, self._is_reachable = node, peers, waiters, is_reachable
+        self._queues = queues
         self._counts: dict[str, tuple[float, WorkerCounts]] = {}  # by member, with the time of their arrival
         self._askers: set[str] = set()
         self._counting: Generator[None, None, Any] | None = None
 
     def message_handlers(self) -> dict[type, Callable[..., object]]:
         return {WorkerCountsWanted: lambda peer, _: self._askers.add(peer), WorkerCounts: self._on_counts}
+
+    @property
+    def counts_others(self) -> bool:
+        """Earlier releases neither count nor understand the queues whose library is OTHER."""
+        return self._node.keyspace.version >= versions.OTHER_QUEUES
 
     # At the node that asks
 
@@ -77,16 +93,25 @@ class Headcount:
 
     def _answer(self) -> Work:
         rows: dict[Queue, list[Any]] = {}
+        empty_others: dict[Queue, list[Any]] = {}
         size = 0
         for session, (number, wait) in self._waiters.last_waits.copy().items():
-            for queue in dict.fromkeys(queues_awaited(number, self._node.keyspace.databases.get(number), wait)):
-                if queue not in rows:
-                    size += ROW_BYTES + len(queue.name) + len(queue.group)
-                    if size > REPORT_BYTES_MAX:
+            db = self._node.keyspace.databases.get(number)
+            for queue in dict.fromkeys(queues_awaited(number, db, wait)):
+                row = rows.get(queue) or empty_others.get(queue)
+                if row is None:
+                    if queue.library == OTHER and (not self.counts_others or self._queues.holds_no_jobs(queue.name)):
                         continue
-                    rows[queue] = [number, queue.library, queue.name, queue.group, 0, 0]
-                rows[queue][-2 if self._waiters.is_waiting(session) else -1] += 1
+                    row = [number, queue.library, queue.name, queue.group, 0, 0]
+                    if queue.library == OTHER and not depth_of(queue, db) and not self._queues.is_declared(queue.name):
+                        if len(empty_others) < EMPTY_OTHERS_MAX:
+                            empty_others[queue] = row
+                    elif (size := size + _row_bytes(queue)) <= REPORT_BYTES_MAX:
+                        rows[queue] = row
+                row[-2 if self._waiters.is_waiting(session) else -1] += 1
             yield DEMAND_WORK * (1 + len(wait.demands))
+        if size + sum(map(_row_bytes, empty_others)) <= REPORT_BYTES_MAX:
+            rows |= empty_others
         counts = WorkerCounts(list(rows.values()), size <= REPORT_BYTES_MAX)
         for member in sorted(self._askers):
             if member == self._node.raft.id:

@@ -5,14 +5,16 @@ Safety: Every name in it is None unless the viewer may read the key. A viewer wi
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from hashlib import blake2b
 from typing import Any, Final
 
+from kvclient.job_libraries import library_of
 from kvnode.access.key_names import may_see_name
 from kvnode.access.permissions import Permissions
 from kvnode.node.usage.backlog import Backlog
 from kvnode.node.usage.census import Census, DatabaseUsage
-from kvnode.node.usage.libraries import STREAM
+from kvnode.node.usage.libraries import OTHER, STREAM
 from kvnode.node.usage.prefixes import Group, Key
 from kvnode.node.usage.usage import Usage
 
@@ -45,7 +47,8 @@ def usage_report(usage: Usage, permissions: Permissions | None, growth_ms: int =
         "databases": [_database(db) for db in census.databases],
         **_prefixes(census, permissions),
         "largest_keys": [_key(key, permissions) for key in sorted(census.largest, key=lambda key: -key.memory)],
-        "queues": queue_rows(usage, permissions, growth_ms),
+        "queues": _queues(usage, usage.backlogs.values(), permissions, growth_ms),
+        "possible_queues": _possible_queues(usage, permissions, growth_ms),
         "has_more_queues": usage.has_more_queues,
         "uncounted_members": usage.headcount.uncounted,
     }
@@ -103,8 +106,23 @@ def _key(key: Key, permissions: Permissions | None) -> Row:
 # Queues
 
 
-def queue_rows(usage: Usage, permissions: Permissions | None, growth_ms: int = GROWTH_MS) -> list[Row]:
-    backlogs = sorted(usage.backlogs.values(), key=lambda backlog: (-backlog.depth, backlog.number))
+def queue_rows(usage: Usage, permissions: Permissions | None) -> list[Row]:
+    """Return the rows for the metrics. A key that is only popped may hold replies or tokens, and may be new for each
+    request, so it would cause false alerts and ever more series."""
+    reasons = ("library", "group", "declaration") if usage.headcount.counts_others else ("library", "group")
+    return _queues(
+        usage, [each for each in usage.backlogs.values() if each.found_by in reasons], permissions, GROWTH_MS
+    )
+
+
+def _possible_queues(usage: Usage, permissions: Permissions | None, growth_ms: int) -> list[Row]:
+    backlogs = [backlog for queue, backlog in usage.longest.items() if backlog.depth and queue not in usage.backlogs]
+    fields = ("db", "name", "resembles", "type", "depth", "growth_per_s")
+    return [{name: row[name] for name in fields} for row in _queues(usage, backlogs, permissions, growth_ms)]
+
+
+def _queues(usage: Usage, backlogs: Iterable[Backlog], permissions: Permissions | None, growth_ms: int) -> list[Row]:
+    backlogs = sorted(backlogs, key=lambda backlog: (-backlog.depth, backlog.number))
     return [_queue(usage, backlog, permissions, growth_ms) for backlog in backlogs]
 
 
@@ -114,10 +132,14 @@ def _queue(usage: Usage, backlog: Backlog, permissions: Permissions | None, grow
     observed_ms = backlog.measured_ms - backlog.history[0][0]
     growth = backlog.growth_per_s(growth_ms) if observed_ms >= OBSERVED_MS_MIN else None
     waiting, busy = headcount.waiting[queue], max(headcount.busy[queue], int(backlog.has_running_job))
+    are_all_counted = headcount.is_complete and (queue.library != OTHER or headcount.counts_others)
     return {
         "number": backlog.number,
         "db": queue.database,
         "library": queue.library,
+        "resembles": (library_of(queue.name) or None) if is_shown and queue.library == OTHER else None,
+        "found_by": backlog.found_by,
+        "type": backlog.type,
         "name": as_text(queue.name) if is_shown else None,
         "group": as_text(queue.group) if is_shown and queue.library == STREAM else None,
         "is_cache": backlog.is_cache,
@@ -127,7 +149,7 @@ def _queue(usage: Usage, backlog: Backlog, permissions: Permissions | None, grow
         "unconsumed_ms": int(backlog.measured_ms - backlog.moved_ms),
         "waiting_workers": waiting,
         "busy_workers": busy,
-        "state": _state(backlog, growth, waiting + busy, headcount.is_complete),
+        "state": _state(backlog, growth, waiting + busy, are_all_counted),
     }
 
 

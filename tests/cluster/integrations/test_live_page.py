@@ -509,6 +509,16 @@ def test_jobs_without_a_worker_are_the_headline_until_one_connects_to_any_member
     assert page.console() == []
 
 
+def test_a_long_list_may_be_a_queue_but_is_no_headline(page, make):
+    cluster = started(make("A", http_key_names=1))
+    cluster.client("A").rpush("dramatiq:default", *range(1500))
+    page.open(cluster.url("A"))
+    page.wait_for("#queues", "List in database 0")
+    assert page.texts("#queues :is(.label, .tag, strong)") == ["dramatiq:default", "may be a queue", "1,500 elements"]
+    assert "job" not in page.text("#headline")
+    assert page.console() == []
+
+
 def test_hostile_key_names_stay_text_and_fit_a_phone(page, make):
     cluster = started(make("A", http_key_names=1))
     for name in HOSTILE_NAMES:

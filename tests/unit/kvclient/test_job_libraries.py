@@ -41,7 +41,13 @@ KEYS = {
     ),
     "huey": (
         ["", "shop:"],
-        {"queues": "huey.redis.mail", "schedules": "huey.schedule.mail", "jobs": "huey.results.mail huey.r.mail.1f"},
+        {
+            "queues": "huey.redis.mail",
+            "schedules": "huey.schedule.mail",
+            "jobs": "huey.results.mail huey.r.mail.1f",
+            "bookkeeping": "huey.leases.mail",
+            "signals": "huey.wake.mail",
+        },
     ),
     "sidekiq": (
         ["", "shop:", "{shop}:", "{shop}"],

@@ -25,24 +25,37 @@ function drawRows(parent, rows) {
   });
 }
 
-function drawQueues({ queues, has_more_queues: hasMore, uncounted_members: uncounted }) {
+const library = ({ library, resembles, type }) =>
+  LIBRARIES[library] ?? (type === "zset" ? "Sorted set" : "List") + (resembles ? ` like ${LIBRARIES[resembles] ?? resembles}'s` : "");
+const growth = (row) => isNumber(row.growth_per_s) && `${GROWTH.format(row.growth_per_s)} per second`;
+
+function drawQueues({ queues, possible_queues: possible, has_more_queues: hasMore, uncounted_members: uncounted }) {
   const scope = hasMore ? `The ${queues.length} deepest queues.` : "Waiting jobs, and their growth in the last 10 seconds.";
   const missing = uncounted.length ? ` The workers at ${list(uncounted)} are not counted.` : "";
-  setText(byId("queues").querySelector(".title p"), scope + missing);
+  const others = possible.length ? " The longest other lists and sorted sets follow, which may be queues too." : "";
+  setText(byId("queues").querySelector(".title p"), scope + missing + others);
+  const longest = Math.max(...[...queues, ...possible].map((row) => row.depth));
   const rows = queues.map((queue) => ({
     name: queue.group === null ? queue.name : `${queue.name} (group ${queue.group})`,
     title: `(hidden ${queue.number})`,
     tag: queue.state + (queue.is_cache ? ", evictable" : ""),
     level: queue.is_cache ? "bad" : LEVELS[queue.state],
     value: count(queue.depth, "job"),
-    shares: [queue.depth / queues[0].depth],
+    shares: [queue.depth / longest],
     about: [
-      `${LIBRARIES[queue.library]} in database ${queue.db}`,
-      isNumber(queue.growth_per_s) && `${GROWTH.format(queue.growth_per_s)} per second`,
+      `${library(queue)} in database ${queue.db}`,
+      growth(queue),
       `${count(queue.waiting_workers, "worker")} waiting, ${integer(queue.busy_workers)} busy`,
     ],
   }));
-  drawRows(byId("queues").querySelector("ul"), rows);
+  const possibleRows = possible.map((row) => ({
+    name: row.name,
+    tag: "may be a queue",
+    value: count(row.depth, "element"),
+    shares: [0, row.depth / longest],
+    about: [`${library(row)} in database ${row.db}`, growth(row)],
+  }));
+  drawRows(byId("queues").querySelector("ul"), [...rows, ...possibleRows]);
 }
 
 function drawMemory(usage) {
@@ -78,11 +91,11 @@ function describe(usage) {
 }
 
 export function drawUsage({ usage, hides_key_names: needsLogin }) {
-  const rows = usage ? [...usage.prefixes, ...usage.largest_keys, ...usage.queues] : [];
+  const rows = usage ? [...usage.prefixes, ...usage.largest_keys, ...usage.queues, ...usage.possible_queues] : [];
   const hasHidden = rows.some((row) => [row.prefix, row.key, row.name].includes(null));
   byId("names-need-login").hidden = !hasHidden || !needsLogin;
   byId("names-need-rights").hidden = !hasHidden || needsLogin;
-  byId("queues").hidden = !usage?.queues.length;
+  byId("queues").hidden = !usage?.queues.length && !usage?.possible_queues.length;
   byId("memory").querySelectorAll(".columns, .legend").forEach((element) => (element.hidden = !usage?.keys));
   setText(byId("memory").querySelector(".title p"), describe(usage));
   if (usage) {

@@ -5,6 +5,7 @@ from itertools import count
 
 import pytest
 
+from kvnode.cli.cluster.usage import SEARCHED
 from kvnode.node.usage import usage
 from tests.support.node.secured import load_users
 from tests.support.node.usage import HOSTILE_NAMES
@@ -32,7 +33,13 @@ def test_a_follower_reports_the_memory_and_a_queue_without_workers(tools, client
 
 
 def test_an_empty_cluster_has_a_short_report(tools):
-    assert lines(tools.run("usage"))[1:] == ["", "No job queue or stream group was found."]
+    assert lines(tools.run("usage"))[1:] == ["", "No key is known to be a job queue.", "", SEARCHED]
+
+
+def test_a_long_list_is_shown_without_an_alarm(tools, client):
+    client.ask("DEL rq:queue:mail"), client.ask(f"RPUSH bull:mail:wait {' id' * 1500}")
+    tools.cluster.run(100)
+    assert lines(tools.run("usage"))[-1] == "0 1,500 0 list like bullmq bull:mail:wait"
 
 
 def test_one_tunnel_shows_the_growth_and_the_workers_of_all_members(tools, client):

@@ -5,11 +5,14 @@ import json
 import pytest
 
 from kvnode.node.protocol.peers import WorkerCountsWanted
-from kvnode.node.usage.census import QUEUES_MAX
+from kvnode.node.usage.census import LONGEST_MAX, QUEUES_MAX
+from kvnode.node.usage.headcount import EMPTY_OTHERS_MAX
+from kvnode.node.usage.report import queue_rows
 from tests.support.node.usage import ask_usage, observe
 from tests.support.small_cluster import led_by
 
 MAIL = "rq:queue:mail"
+DECLARE = "CONFIG SET redeliver_extra_keys q"
 
 
 @pytest.fixture
@@ -51,6 +54,12 @@ def test_workers_are_counted_at_every_member_whether_they_wait_or_are_busy():
         ("HSET b:q:meta v 1; LPUSH b:q:wait 1", "LPUSH b:q:active 7", 0, "no workers"),
         ("HSET b:q:meta v 1; LPUSH b:q:wait 1", "LPUSH b:q:active 7; SET b:q:7:lock token", 0, "steady"),
         ("HSET b:q:meta paused 1; LPUSH b:q:paused 1", "PING", 0, "paused"),
+        (f"{DECLARE}; RPUSH q a b", "RPUSH q c", 0.5, "no workers"),
+        (f"{DECLARE}; RPUSH q a b", "LPUSH q c", 0.5, "no workers"),
+        (f"{DECLARE}; RPUSH q a b", "RPUSH q c; LPOP q", 0, "steady"),
+        (f"{DECLARE}; RPUSH q a b", "LPUSH q c d; RPOP q", 0.5, "growing"),
+        ("LPUSH huey.redis.q a", "ZADD huey.leases.q 1e17 receipt", 0, "steady"),
+        ("LPUSH huey.redis.q a", "ZADD huey.leases.q 1 receipt", 0, "no workers"),
         ("XADD s 1 f v; XGROUP CREATE s g 0", "XADD s 2 f v", 0.5, "no workers"),
         ("XADD s 1 f v; XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >; XADD s 2 f v", 0, "steady"),
         ("XADD s 1 f v; XGROUP CREATE s g 0", "XGROUP DESTROY s g", -0.5, "empty"),
@@ -101,8 +110,67 @@ def test_other_lists_are_not_queues(client):
     for key in ("recent", "print:queue:1", "please:wait", f"{MAIL}:intermediate"):
         client.ask(f"RPUSH {key} {'x' * 300}")
     client.ask("XADD events * f v")
-    client.host.cluster.client("A").send("BLPOP reply:1 0")
+    client.ask("CONFIG SET redeliver_exempt_keys semaphore redeliver_extra_keys *")
+    for key in ("semaphore", "lock-signal:1", "huey.notify.q.1", "x.reply.celery.pidbox"):
+        client.host.cluster.client("A").send(f"BLPOP {key} 0")
     assert observe(client) == {}
+
+
+@pytest.mark.parametrize("separator", ["\x06\x16", ":", "__"])
+@pytest.mark.parametrize(("name", "route"), [("{celery}", "{celery}"), ("{celery}", "tasks"), ("mail-", "mail-")])
+def test_the_name_of_a_celery_queue_may_end_with_punctuation(client, name, route, separator):
+    message = {"body": "x" * 200, "properties": {"routing_key": route, "priority": 3, "delivery_tag": "t"}}
+    client.ask([b"LPUSH", f"{name}{separator}3".encode(), json.dumps(message).encode()])
+    assert {each: row["depth"] for each, row in observe(client).items()} == {name: 1}
+
+
+def test_a_key_on_which_a_client_has_blocked_is_a_queue_until_it_is_left_empty():
+    cluster = led_by("A")
+    client, worker = cluster.client("B"), cluster.client("C").send("BLPOP jobs 0")
+    assert workers(observe(client)["jobs"]) == (1, 0, "empty")
+    worker.close()
+    assert observe(client) == {}
+    row = observe(client, "RPUSH jobs a")["jobs"]
+    assert (row["library"], row["found_by"], *workers(row)) == ("other", "pops", 0, 0, "unknown")
+    assert observe(client)["jobs"]["state"] == "no workers"
+    assert queue_rows(cluster["B"].usage, None) == []
+    client.ask("CONFIG SET redeliver_extra_keys jobs")
+    assert observe(client)["jobs"]["found_by"] == "declaration"
+    assert len(queue_rows(cluster["B"].usage, None)) == 1
+
+
+def test_a_popped_key_becomes_its_librarys_queue_with_the_first_job(client):
+    client.host.cluster.client("A").send("BRPOP shop:queue:q 0")
+    assert observe(client)["shop:queue:q"]["library"] == "other"
+    row = observe(client, "SADD shop:queues q", "LPUSH shop:queue:q a b")["shop:queue:q"]
+    assert (row["library"], row["depth"], row["busy_workers"]) == ("sidekiq", 1, 1)
+
+
+def test_clients_that_wait_for_replies_do_not_displace_the_workers():
+    cluster = led_by("A")
+    for key in [*(f"reply:{number:0500}" for number in range(2 * QUEUES_MAX)), MAIL]:
+        cluster.client("C").send(f"BLPOP {key} 0")
+    rows = observe(client := cluster.client("B"))
+    assert (len(rows), rows[MAIL]["waiting_workers"]) == (EMPTY_OTHERS_MAX + 1, 1)
+    assert ask_usage(client)["uncounted_members"] == []
+
+
+def test_the_longest_other_lists_and_sorted_sets_are_only_possible_queues(client):
+    keyspace = client.host.up.applier.keyspace
+    keyspace.apply([("RPUSH", b"list:%d" % n, *[b"id"] * n) for n in range(1, 40)])
+    client.ask(f"RPUSH {MAIL} {' id' * 50}"), client.ask(f"ZADD schedule {' '.join(f'{n} {n}' for n in range(10))}")
+    assert list(observe(client, "RPUSH list:39 a b")) == [MAIL]
+    rows = ask_usage(client)["possible_queues"]
+    assert [row["name"] for row in rows] == [*(f"list:{39 - n}" for n in range(LONGEST_MAX)), "schedule"]
+    assert (rows[0]["depth"], rows[0]["growth_per_s"] > 0, rows[-1]["resembles"]) == (41, True, "sidekiq")
+
+
+def test_below_cluster_version_6_the_workers_of_other_queues_are_unknown():
+    cluster = led_by("A", cluster_version_max=5, redeliver_extra_keys="q idle")
+    client = cluster.client("B")
+    client.ask("RPUSH q a"), cluster.client("A").send("BLPOP idle 0")
+    assert {name: row["state"] for name, row in observe(client).items()} == {"q": "unknown"}
+    assert queue_rows(cluster["B"].usage, None) == []
 
 
 def test_only_the_deepest_queues_are_followed(client):
