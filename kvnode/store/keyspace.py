@@ -34,7 +34,7 @@ class KeySpace(Contents):
         self.membership: Membership | None = None
         self.on_script_flush: Callable[[], None] = lambda: None
         self.uses: UseCounts | None = None
-        """This exists only while keys can be evicted."""
+        """This exists only while a cache is declared."""
 
     def raise_version(self, version: int) -> None:
         """Safety: the cluster version never decreases."""

@@ -23,8 +23,9 @@ from kvnode.store.use_counts import LFU_USES_MAX, USES_MAX, UseCounts
 TARGET_PERCENT: Final = 99
 VISITS_MAX = 1_000
 """The keys that the hand passes in one slice. It is not Final, so that tests can lower it."""
-SPARED_MAX: Final = 64
-"""Each time the hand has spared this many keys in a row, it evicts one from the pool."""
+SPARED_PER_EVICTION: Final = 64
+PATIENCE_MAX = 30_000
+"""Each eviction lets the hand spare more keys, up to this many in a row. After that, it evicts one from the pool."""
 REST_MS: Final = 1_000.0
 REST_MS_PER_VISIT: Final = 0.02
 """After a lap without a cache key, the hand rests until a write needs it, or for about twenty times the lap's work."""
@@ -52,7 +53,8 @@ class Eviction:
         self._lap: Iterator[tuple[int, list[bytes]]] | None = None
         self._number, self._position = 0, 0  # the hand's database, and its place in `_keys`
         self._keys: list[bytes] = []
-        self._spared = self._lap_visits = 0
+        self._patience: int = PATIENCE_MAX  # the keys that the hand may still spare
+        self._lap_visits = 0
         self._may_have_keys = False  # the lap has found a cache key, or may have missed one
         self._found_none = False  # see `_is_exhausted`
         self._rest_until_ms = 0.0
@@ -63,7 +65,7 @@ class Eviction:
             return
         self._rules, self._bytes_max, self._term = rules, bytes_max, term
         self.is_on = rules.is_declared and bytes_max > 0
-        self._keyspace.uses = (self._keyspace.uses or UseCounts()) if self.is_on else None
+        self._keyspace.uses = (self._keyspace.uses or UseCounts()) if rules.is_declared else None
         if self._keyspace.uses is not None:
             self._keyspace.uses.uses_max = LFU_USES_MAX if "lfu" in rules.orders else USES_MAX
         self._pool = Pool(self._keyspace, rules)
@@ -112,7 +114,7 @@ class Eviction:
     def evict_some(self) -> bool:
         """Move the hand by one slice, or until the data is below the target. Return False if it cannot move now."""
         uses = self._keyspace.uses
-        if uses is None or not self._batches.below_uncommitted_limit:
+        if uses is None or not self.is_on or not self._batches.below_uncommitted_limit:
             return False
         if not self._can_serve() or self._sessions.are_paused:
             return False
@@ -150,12 +152,12 @@ class Eviction:
         if self._pool.is_by_expiry:
             number, key = self._pool.take(number, key, uses)
         elif uses.take(key):
-            self._spared += 1
-            if self._spared < SPARED_MAX:
+            self._patience -= 1
+            if self._patience > 0:
                 return 0
             number, key = self._pool.take(number, key, uses)
         db = self._keyspace.database(number)
-        self._spared, before = 0, db.memory
+        self._patience, before = min(self._patience + SPARED_PER_EVICTION, PATIENCE_MAX), db.memory
         self._evaluation.evict(number, key)
         return before - db.memory
 

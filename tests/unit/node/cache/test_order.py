@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvnode.node.service import eviction
 from tests.support.node.caching import declare, fill, memory, pipeline, with_cache
 
 NO_LIMIT_YET = 10**9
@@ -23,7 +24,9 @@ def read(client, prefix, count, step=100):
     [("maxmemory_policy allkeys-lru", 1, 100), ("cache_keys c:*", 0, 100), ("cache_databases 0", 0, 5000)],
     ids=["a database of their own", "a prefix of their own", "one wide MGET"],
 )
-def test_unread_pages_go_before_busy_logins(declaration, db, step):
+@pytest.mark.parametrize("patience", [64, eviction.PATIENCE_MAX])
+def test_unread_pages_go_before_busy_logins(declaration, db, step, patience, monkeypatch):
+    monkeypatch.setattr(eviction, "PATIENCE_MAX", patience)
     cluster = with_cache(declaration, NO_LIMIT_YET, ids="A")
     logins, pages = cluster.client("A"), cluster.client("A")
     pages.ask(f"SELECT {db}")
@@ -34,6 +37,18 @@ def test_unread_pages_go_before_busy_logins(declaration, db, step):
     for round in range(15):
         fill(pages, f"c:page{round}:", 200)
         assert read(logins, "c:login", 2100, step) == 0
+
+
+def test_pages_that_were_popular_before_the_limit_was_reached_go_before_busy_logins():
+    cluster = with_cache("maxmemory_policy allkeys-lru", 0, ids="A")
+    logins, pages = cluster.client("A"), cluster.client("A")
+    pages.ask("SELECT 1")
+    fill(logins, "login", 1900, 10)
+    fill(pages, "page", 800)
+    assert read(pages, "page", 800) == read(logins, "login", 1900) == read(logins, "login", 1900) == 0
+    declare(cluster, f"maxmemory {memory(cluster)}")
+    fill(pages, "new", 200)
+    assert read(logins, "login", 1900) == 0
 
 
 @pytest.mark.parametrize(
