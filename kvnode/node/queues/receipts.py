@@ -131,14 +131,16 @@ class Receipts:
         left_ms = delivery.replied_ms + RECORDING_MS_MAX - self._now_ms
         return not self._delays.any_between(delivery.turn_ms, self._turn.now_ms + left_ms)
 
-    def forget_since(self, started_ms: float) -> None:
+    def forget_since(self, started_ms: float, may_own: Callable[[Session], bool]) -> None:
         """Safety: A connection that lacks space may be the one on which a worker records its job, which it then drops.
 
-        Only the pops after it was opened count, and only its first such error. Producers that keep trying would
-        otherwise repeat every job, and the queue could never shrink."""
+        Only the pops after it was opened count, by workers that `may_own` it. A producer's later errors must not come
+        here, because they would repeat every job, and the queue could never shrink."""
         self._no_space_ms = self._turn.now_ms
         since_ms = self._now_ms - (self._turn.now_ms - started_ms)
-        self._delivered = {id: each for id, each in self._delivered.items() if each.replied_ms < since_ms}
+        self._delivered = {
+            id: each for id, each in self._delivered.items() if each.replied_ms < since_ms or not may_own(each.session)
+        }
 
     def sweep(self) -> None:
         if self._sessions.are_paused:

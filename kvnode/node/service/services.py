@@ -40,7 +40,7 @@ from kvnode.node.queues.margin import MemoryMargin
 from kvnode.node.queues.queues import Queues
 from kvnode.node.queues.receipts import Receipts
 from kvnode.node.queues.waiters import Waiters
-from kvnode.node.queues.workers import WORKER, Workers
+from kvnode.node.queues.workers import DECLARED, WORKER, Workers
 from kvnode.node.read_barriers import ReadBarriers
 from kvnode.node.script_kills import ScriptKills
 from kvnode.node.service.batches import Batches
@@ -255,10 +255,15 @@ class Services:
             self._workers.forget(session)
 
     def on_no_space(self, session: Session) -> None:
-        """Safety: A worker with a margin puts its job back itself. If receipts did too, the queue would only grow."""
+        """Safety: An undeclared worker with a margin puts its job back itself. If receipts did too, the queue would
+        only grow. A declared worker's jobs do not depend on the connections of other users."""
         has_margin = self._node.keyspace.version >= versions.WORKER_MARGIN or self._node.config.drain_when_full != 0
-        if not session.output.has_lacked_space or (not has_margin and self._workers.role_of(session) >= WORKER):
-            self.receipts.forget_since(session.started_ms)
+        role_of = self._workers.role_of
+        role = role_of(session)
+        if not session.output.has_lacked_space or role >= (DECLARED if has_margin else WORKER):
+            self.receipts.forget_since(
+                session.started_ms, lambda worker: (role_of(worker) == DECLARED) == (role == DECLARED)
+            )
         self._workers.on_no_space(session)
 
     def cancel_reads(self) -> None:

@@ -380,6 +380,20 @@ def test_a_declared_worker_cannot_acknowledge_a_job_whose_retry_was_refused(node
     assert (transaction(worker, "LLEN mail"), ask(cluster, "DEL results"), worker.ask("LREM mail 1 a")) == ([3], 1, 1)
 
 
+@any_node
+def test_only_an_error_of_the_declared_user_repeats_its_job(node):
+    cluster = with_worker_user()
+    worker, job, producer = declared(cluster, node), declared(cluster, node), cluster.client(node)
+    exceed_maxmemory(cluster)
+    assert worker.ask("BLPOP queue:q 0")[1] == b"a"
+    assert is_oom(producer.ask("SET k v"))
+    cluster.run(1_200)
+    assert worker.ask("BLPOP queue:q 0")[1] == b"b"
+    flood(job, f"RPUSH results {JOB * 10}")
+    cluster.run(2 * SCAN_MS + 500)
+    assert ask(cluster, "LRANGE queue:q 0 -1") == [b"b", b"c"]
+
+
 def test_status_names_workers_that_do_not_log_in_as_the_declared_user():
     cluster = with_worker_user()
     assert declared(cluster, "B").ask("BLPOP queue:q 0")
