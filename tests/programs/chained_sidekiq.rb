@@ -1,12 +1,13 @@
-# A Sidekiq producer or worker. test_refused_writes.py describes the jobs.
+# A Sidekiq producer or worker. space_drill.py describes the jobs.
 
 require "json"
 require "sidekiq"
 require "sidekiq/job_retry"
 
 host, port = JSON.parse(ENV["NODES"] ||= ARGV[1]).first # The sidekiq command loads this file again, without arguments.
-OPTIONS = { host: host, port: port, timeout: 2 }
-Sidekiq.redis = OPTIONS
+login = ENV["WORKER_USER"] ? { username: ENV["WORKER_USER"], password: "secret" } : {}
+OPTIONS = { host: host, port: port, timeout: 2, **login }
+Sidekiq.redis = ENV["PREFIX"].empty? ? OPTIONS : { **OPTIONS, namespace: ENV["PREFIX"] }
 Redis.silence_deprecations = true
 APPLICATION = ConnectionPool.new { Redis.new(OPTIONS) }
 $stdout.sync = true
@@ -22,7 +23,7 @@ class Job
   def perform(number, payload)
     if number >= 0
       sleep ENV["JOB_S"].to_f
-      APPLICATION.with { |redis| redis.set("written:#{number}", 1) }
+      APPLICATION.with { |redis| redis.setrange("written:#{number}", ENV["RESULT_BYTES"].to_i, "1") }
       if number % 5 == 0 && !File.exist?(marker = "#{ENV["MARKERS"]}/#{number}")
         File.write(marker, "")
         raise "this attempt fails on purpose"
@@ -40,8 +41,9 @@ elsif ARGV[0] == "work"
   exec "sidekiq", "--require", __FILE__, "--concurrency", "5"
 else
   $stdin.each_line do |line|
-    Job.perform_async(line.to_i, "x" * ENV["PAYLOAD_BYTES"].to_i)
-    puts "sent #{line}"
+    number, delay_s = line.split.map(&:to_i)
+    Job.perform_in(delay_s || 0, number, "x" * ENV["PAYLOAD_BYTES"].to_i)
+    puts "sent #{number}"
   rescue Redis::BaseError => error
     puts "error #{error.inspect}"
     sleep 0.1

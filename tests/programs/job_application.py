@@ -74,6 +74,7 @@ class Application:
         (directory / "work.out").touch()
         self._producer = self._start("produce", subprocess.PIPE)
         self._workers = [self._start("work") for _ in range(workers)]
+        self._variables: dict[int, dict[str, str]] = {}  # those of each added worker, which a restart keeps
         self._waiters: list[subprocess.Popen] = []
         self.worker_exits = self._submitted = 0
 
@@ -85,7 +86,13 @@ class Application:
             )
 
     def add_worker(self, **variables: str) -> None:
+        self._variables[len(self._workers)] = variables
         self._workers.append(self._start("work", **variables))
+
+    def kill_workers(self) -> None:
+        """They start again at the next call of `jobs_run`."""
+        for worker in self._workers:
+            kill_group(worker)
 
     def run_role(self, role: str) -> None:
         """Run the program to its end in a role such as `purge`."""
@@ -125,7 +132,7 @@ class Application:
         for index, worker in enumerate(self._workers):
             if worker.poll() is not None:
                 kill_group(worker)
-                self._workers[index] = self._start("work")
+                self._workers[index] = self._start("work", **self._variables.get(index, {}))
                 self.worker_exits += 1
         return set(map(int, self.lines("work", "ran")))
 

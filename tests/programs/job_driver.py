@@ -12,12 +12,14 @@ from pathlib import Path
 from redis import Redis, Sentinel
 
 ROLE, NODES = sys.argv[1], json.loads(sys.argv[2])
+LOGIN = f"{user}:secret@" if (user := os.environ.get("WORKER_USER")) else ""
+URL = "redis://{}{}:{}".format(LOGIN, *NODES[0])
 
 
 def connect(**options: object) -> Redis:
     """Neither of these clients retries a command, unlike one made by `Redis()`."""
     if len(NODES) == 1:
-        return Redis.from_url("redis://{}:{}".format(*NODES[0]), **options)
+        return Redis.from_url(URL, **options)
     return Sentinel(NODES).master_for("mymaster", **options)
 
 

@@ -28,11 +28,11 @@ LIBRARIES = {
     "rq": (PROGRAMS["rq"], {"RQ_KEY_PREFIX": "shop"}),
     "bullmq": (PROGRAMS["bullmq"], {"KEY_PREFIX": "{shop}"}),
     "huey": (PROGRAMS["huey"], {}),
-    "sidekiq": (PROGRAMS["sidekiq"], {}),
+    "sidekiq": (PROGRAMS["sidekiq"], {"KEY_PREFIX": "{shop}"}),
     "arq": ("arq_queue.py", {}),
     "dramatiq": ("dramatiq_queue.py", {}),
 }
-"""huey and Sidekiq have no option for a prefix."""
+"""huey has no option for a prefix."""
 
 
 @pytest.fixture

@@ -27,6 +27,7 @@ def missing_requirements():
         **{f"redis-server {release}": find_redis(release) for release in ("7.0", "7.4", "8.8")},
         "php-predis": Path("/usr/share/php/Predis").exists(),
         "php-symfony-cache": Path("/usr/share/php/Symfony/Component/Cache").exists(),
+        "ruby-redis-namespace": _succeeds("ruby", "-e", "require 'redis/namespace'"),
         "php-redis": _succeeds("php", "--ri", "redis"),
         "the full git history": all(_succeeds("git", "cat-file", "-e", commit) for commit in COMMITS.values()),
         "mount, network and time namespaces": _succeeds("unshare", "--mount", "--net", "--time", "true"),
