@@ -34,9 +34,9 @@ jobs:
         run: |
           apt-get update -q
           apt-get install -y -q --no-install-recommends chromium chromium-driver e2fsprogs etcd-server haproxy \
-            iproute2 jq nftables nutcracker php-cli php-predis php-redis php-symfony-cache prometheus prometheus-redis-exporter python3-dev \
-            php-redis php-symfony-cache \
-            libnginx-mod-nchan nginx python3-venv redis-server redis-tools ruby-sidekiq ruby-redis-namespace strace systemd valgrind
+            iproute2 jq nftables nutcracker php-cli php-predis prometheus prometheus-redis-exporter python3-dev \
+            php-redis php-symfony-cache ruby-redis-namespace \
+            libnginx-mod-nchan nginx python3-venv redis-server redis-tools ruby-sidekiq strace systemd valgrind
       - id: tools
         uses: mamba-org/setup-micromamba@v2
         with:

@@ -23,7 +23,7 @@ from kvnode.net.replies import encode
 from kvnode.node.context import NodeContext
 from kvnode.node.queues.queues import Queues
 from kvnode.node.queues.receipts import Receipts
-from kvnode.node.queues.workers import Workers
+from kvnode.node.queues.workers import DECLARED, Workers
 from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import Attempt, PendingReply, Session
 from kvnode.node.sessions.sessions import NO_LEADER, UNBLOCKED, Sessions, may_write
@@ -47,6 +47,10 @@ MANY_DEMANDS: Final = 100
 LAST_WAIT_BYTES_MAX: Final = 64 * 1024
 ARGUMENT_BYTES: Final = 100
 """A connection's last blocking command is kept if its arguments, each with this overhead, are within the limit."""
+
+
+def _keys_of(wait: Wait) -> list[bytes]:
+    return [demand.key for demand in wait.demands]
 
 
 class Waiter:
@@ -271,7 +275,7 @@ class Waiters:
         waiter.pending.read_seq = self._applier.applied_seq
         command = waiter.wait.question or waiter.wait.attempt
         is_protected = self.protection.protects(waiter.database, waiter.wait)
-        if is_protected or self._may_fetch_jobs(waiter.wait):
+        if is_protected or (may_write(command) and not self.protection.is_exempt(_keys_of(waiter.wait))):
             self.workers.on_pop(waiter.session, is_protected)
         if is_protected and not self._applier.applied_seq:
             attempt.reply = attempt.encode(CommandError(NO_LEADER), 0)  # The cluster version is not known yet.
@@ -285,9 +289,6 @@ class Waiters:
         attempt.awaits_outcome = not may_leave and may_write(command)
         self._sessions.take_attempt(attempt, [command], self._sessions.deadlines.from_now())
 
-    def _may_fetch_jobs(self, wait: Wait) -> bool:
-        return may_write(wait.attempt) and not self.protection.is_exempt([demand.key for demand in wait.demands])
-
     def _on_attempt_done(self, attempt: Attempt) -> None:
         waiter = None if attempt.client is None else self._waiters.get(attempt.client.id)
         if waiter is None or waiter.attempt is not attempt:
@@ -296,7 +297,8 @@ class Waiters:
         session.last_write_seq, session.reported_seq = attempt.last_write_seq, attempt.reported_seq
         start = attempt.reply.find(b"\n", len(b"*2\r\n")) + 1 if attempt.tells_seq else 0
         reply = attempt.reply[start:]
-        is_held = reply.startswith(HELD) and self._may_fetch_jobs(waiter.wait)
+        # Safety: Only a job queue may look empty although it is not. Any other pop gets no reply instead.
+        is_held = reply.startswith(HELD) and (waiter.receipt_id != b"" or self.workers.role_of(session) == DECLARED)
         waiter.was_refused = is_held or reply.startswith(REFUSALS)
         if reply.startswith(b"-UNKNOWN "):
             self._end(waiter, CLOSE)  # Workers reconnect after a lost connection, but most exit on an unknown error.

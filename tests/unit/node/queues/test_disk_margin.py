@@ -107,9 +107,9 @@ def test_a_blocking_pop_of_an_unknown_queue_waits_too(node):
     cluster = with_jobs()
     ask(cluster, "RPUSH mail a")
     fill_disks(cluster)
-    worker = cluster.client(node)
-    assert worker.wait_for("BLPOP mail 0.2") is None
-    worker.send("BLPOP mail 0")
+    worker, impatient = cluster.client(node).send("BLPOP mail 0"), cluster.client(node).send("BLPOP mail 0.2")
+    cluster.run(500)
+    assert (impatient.take(), impatient.is_closed) == ([], True)  # A null would say that the list is empty.
     free_disks(cluster)
     assert worker.take() == [[b"mail", b"a"]]
 
