@@ -17,7 +17,6 @@ for ($number = 0; $number < 1000; ++$number) {
     $cache->save($cache->getItem("page.$number")->set(random_bytes(10000))->expiresAfter(3600));
     if (0 === $number % 20) {
         $hits();
-        usleep((int) getenv('PAUSE_US')); // Redis needs seconds to tell popular keys from others.
     }
 }
 $before = $hits();
