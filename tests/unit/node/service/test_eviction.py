@@ -101,7 +101,8 @@ def test_no_key_vanishes_inside_a_script_or_transaction(at, monkeypatch):
     assert client.wait_for(script(source + "return #redis.call('KEYS', 'c:s*')")) == 200
     wide = "MSET " + " ".join(f"c:t{number} v" for number in range(1500))
     monkeypatch.setattr("kvnode.store.commands.transactions.SLICE_S", -1)  # The transaction takes several turns.
-    assert len(pipeline(client, ["MULTI", wide, "KEYS c:t*", "EXEC"])[-1][-1]) == 1500
+    before, _, after = pipeline(client, ["MULTI", "KEYS c:*", wide, "KEYS c:*", "EXEC"])[-1]
+    assert len(after) == len(before) + 1500
     check_converged(cluster)
     assert memory(cluster) <= LIMIT
 
