@@ -366,8 +366,6 @@ class Host(Machine):
         self._note_records(outputs)
         if self.node is not None and self.node.sessions.client_pause.is_active():
             self.client_pause_ms = self.world.now_ms
-        if self.node is not None and self.node.disk.refusal is not None:
-            self.world.writes_refused_ms = self.world.now_ms
         self.watch(self)
         self.perform_outputs(outputs)
         if outputs.restart:

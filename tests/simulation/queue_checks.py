@@ -4,8 +4,6 @@ Each reply must be what queue_commands.py gives at a seq between the commit seqs
 answered, and not before the connection's previous command. A command that changes something claims the entry that made
 exactly that change, and no entry is claimed twice. Each entry that remains needs its own command whose outcome the
 client could not learn. So no element is invented, delivered twice, or lost while its client stayed connected.
-
-On a full disk, a blocking pop may time out although its queue has elements. It must then have had no effect.
 """
 
 from __future__ import annotations
@@ -62,8 +60,6 @@ class _Checker:
                 if not error:
                     raise Violation(f"S21 should have failed: {call}")
                 self._world.count("rolled-back publishers")
-            elif call.may_be_held:
-                self._world.count("pops that timed out on a full disk")
             elif not error.startswith(NOT_APPLIED):
                 previous[call.connection] = self._locate(call, previous.get(call.connection, 0))
                 self._world.count("queue replies checked")

@@ -117,8 +117,6 @@ def test_the_queue_checks_reject_altered_histories() -> None:
         check_calls(world, model, [*calls, replace(pop, connection=None)])
     with pytest.raises(Violation, match="is not true"):  # invented
         check_calls(world, model, [replace(pop, reply=[pop.reply[0], b"invented"]), *calls])
-    with pytest.raises(Violation, match="no command explains"):  # applied although a full disk held it back
-        check_calls(world, model, [replace(pop, reply=None, may_be_held=True) if c is pop else c for c in calls])
     push = next(call for call in calls if call.command[0] == b"RPUSH" and isinstance(call.reply, int))
     with pytest.raises(Violation, match="no command explains"):  # applied although it was refused
         check_calls(world, model, [replace(call, reply="CLUSTERDOWN") if call is push else call for call in calls])

@@ -64,8 +64,6 @@ class Call:
     reported_seq: int | None = None
     is_abandoned: bool = False
     """Its connection ended before the reply."""
-    may_be_held: bool = False
-    """It is a blocking pop that timed out, and a leader has refused writes meanwhile."""
     is_canceled: bool = False
     """Its node saw the disconnect while no attempt was in flight, so it must have no effect."""
 
@@ -331,7 +329,6 @@ class Worker:
         call.reply = reply = _normalized(call.command[0], reply)
         if reply is None and call.timeout_ms is not None:
             self.world.count("waits that timed out")
-            call.may_be_held = call.command[0] != b"XREAD" and self.world.writes_refused_ms >= call.sent_ms
             waited_ms = (self.world.now_ms - call.sent_ms) * (1 + self.world.options.clock_drift)
             if waited_ms < (call.timeout_ms or inf):
                 raise Violation(f"S22 a null reply after only {waited_ms:.1f} ms: {call}")

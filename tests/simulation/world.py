@@ -45,8 +45,6 @@ class World:
         self.clocks_ahead_ms = 0.0
         """The present error that all wall clocks share."""
         self.were_clocks_ahead = False
-        self.writes_refused_ms = 0.0
-        """The last time at which a leader refused writes because of full disks."""
         self.rolled_back_at: int | None = None
         """The `order` at which disks were rolled back to older copies, if they were."""
         self.trace: deque[str] = deque(maxlen=TRACE_LINES_MAX)
