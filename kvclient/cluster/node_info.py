@@ -146,6 +146,7 @@ class NodeInfo:
     drain_when_full: bool = False
     jobs_wait_for: str = ""
     worker_user: str = ""
+    worker_user_missing: bool = False
     undeclared_workers: int = 0
     worker_writes_refused: int = 0
     unprotected_queues: str = ""

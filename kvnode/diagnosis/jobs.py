@@ -19,7 +19,7 @@ LOGIN = "Give them the configuration from `kvnode client-config LIBRARY --worker
 def job_warnings(alive: Sequence[NodeInfo], leader: NodeInfo) -> list[str]:
     """Only the leader's `drain_when_full` applies, but any member may be elected."""
     draining = [DRAINING] if any(each.drain_when_full for each in alive) else []
-    return [*_why_workers_wait(leader), *_unprotected_workers(alive, leader.worker_user), *draining]
+    return [*_why_workers_wait(leader), *_unprotected_workers(alive, leader), *draining]
 
 
 def _why_workers_wait(leader: NodeInfo) -> Iterator[str]:
@@ -32,7 +32,8 @@ def _why_workers_wait(leader: NodeInfo) -> Iterator[str]:
         )
 
 
-def _unprotected_workers(alive: Sequence[NodeInfo], user: str) -> Iterator[str]:
+def _unprotected_workers(alive: Sequence[NodeInfo], leader: NodeInfo) -> Iterator[str]:
+    user = leader.worker_user
     if refused := sum(each.worker_writes_refused for each in alive):
         remedy = (
             f"Those clients were not logged in as the worker_user {user!r}."
@@ -43,7 +44,12 @@ def _unprotected_workers(alive: Sequence[NodeInfo], user: str) -> Iterator[str]:
             f"Writes from the addresses of workers have recently been refused for lack of space ({refused:,} so far). "
             f"Unless they all came from producers, jobs have failed or been lost. {remedy}"
         )
-    if user and (count := sum(each.undeclared_workers for each in alive)):
+    if leader.worker_user_missing:
+        yield (
+            f"The worker_user {user!r} does not exist, so no worker is protected. Create it with `kvnode user add`, or "
+            "correct the name with `kvnode config set worker_user NAME`."
+        )
+    elif user and (count := sum(each.undeclared_workers for each in alive)):
         yield (
             f"Some connections fetch jobs without logging in as the worker_user {user!r} ({count:,} now), so they can "
             f"lose jobs when space runs out. {LOGIN}"

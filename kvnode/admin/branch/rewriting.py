@@ -18,8 +18,8 @@ from kvnode.store.types.hashes import EXPIRES_MS_MAX
 _DROPPED_SETTINGS = {
     CONFIG + name
     for name in (b"archive_lag_warn_ms", b"clients_max", b"cluster_version_max", b"maxmemory", b"retain_bytes")
-}
-"""These concern production's machines. The other settings stay, because the application may depend on them."""
+} | {CONFIG + b"worker_user"}
+"""These concern production's machines and users. The other settings stay, because the application may depend on them."""
 
 
 @dataclass(slots=True)

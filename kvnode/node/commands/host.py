@@ -148,6 +148,8 @@ class Host(ABC):
             "anonymous_clients",
             sum(each.login.username == DEFAULT and not each.login.password_hash for each in sessions),
         )
+        user = self.context().config.worker_user
+        yield "worker_user_missing", int(user != "" and access.get(user.encode()) is None)
         for reason, count in access.denials.totals.items():
             yield f"acl_access_denied_{reason.replace('command', 'cmd')}", count
         yield from access.runtime_fields()

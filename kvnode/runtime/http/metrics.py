@@ -135,6 +135,7 @@ def _without_node(config: Config, repair: RepairMode | None) -> Values:
 def _from_info(node: Node) -> Values:
     sections = node.status.sections()
     fields: dict[str, Any] = {name: value for title in INFO_SECTIONS for name, value in sections[title]}
+    fields.update(node.services.host.margin.info_fields())
     yield "state", _states(*fields["state"].split(", "))
     yield "loading_progress_ratio", 1
     yield "accepts_writes", not fields["why_no_writes"]

@@ -17,4 +17,4 @@ def view_of(members):
 
 
 def node_info(cluster, id):
-    return NodeInfo.of(parse_info(cluster.client(id).ask("INFO raft")))
+    return NodeInfo.of(parse_info(cluster.client(id).ask("INFO raft security")))

@@ -123,7 +123,7 @@ def test_a_branch_has_no_trace_of_its_sources_identity_or_members(site):
 
 def test_a_branch_drops_users_pauses_and_the_settings_of_machines(site):
     site.write("ACL SETUSER app on >secret ~* +@all")
-    for setting in ("maxmemory 1GiB", "archive_lag_warn_ms 5000", "redeliver_extra_keys jobs"):
+    for setting in ("maxmemory 1GiB", "archive_lag_warn_ms 5000", "worker_user app", "redeliver_extra_keys jobs"):
         site.run(f"config set {setting}")
     site.write("CLIENT PAUSE 600000 WRITE")
     _, ask = site.branch()

@@ -400,6 +400,8 @@ def test_status_names_workers_that_do_not_log_in_as_the_declared_user():
     assert warnings(cluster) == ""
     assert cluster.client("C").ask("BLPOP queue:q 0")
     assert "without logging in as the worker_user 'jobs' (1 now)" in warnings(cluster)
+    ask(cluster, "CONFIG CLUSTERSET worker_user job")
+    assert "The worker_user 'job' does not exist" in warnings(cluster)
 
 
 def test_a_connection_that_is_older_than_the_setting_is_declared_too():
