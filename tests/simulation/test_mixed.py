@@ -11,7 +11,7 @@ from kvnode.node.cache.cache import Cache
 from kvnode.node.cluster import split_guard
 from kvnode.node.cluster.split_guard import SplitGuard
 from kvnode.node.commands.host import NodeHost
-from kvnode.node.queues.margin import WorkerMargin
+from kvnode.node.queues.margin import MemoryMargin
 from kvnode.node.queues.receipts import Receipts
 from kvnode.node.sessions import gate
 from kvnode.node.sessions.client_pause import ClientPause
@@ -91,7 +91,7 @@ def test_the_checks_detect_outdated_users(monkeypatch, owner, name) -> None:
     ("admits", "violation"), [(True, "the data has grown"), *size([], [(False, "the queues do not drain")])]
 )
 def test_the_checks_detect_an_endless_or_missing_margin(monkeypatch, admits, violation) -> None:
-    monkeypatch.setattr(WorkerMargin, "admits_above_maxmemory", lambda *_: admits)
+    monkeypatch.setattr(MemoryMargin, "admits", lambda *_: admits)
     with pytest.raises(Violation, match=f"S38 {violation}"):
         run_calm_seeds(MEMORY)
 

@@ -19,7 +19,7 @@ _DROPPED_SETTINGS = {
     CONFIG + name
     for name in (b"archive_lag_warn_ms", b"clients_max", b"cluster_version_max", b"maxmemory", b"retain_bytes")
 } | {CONFIG + b"worker_user"}
-"""These concern production's machines and users. The other settings stay, because the application may depend on them."""
+"""These concern production's machines and users. The others stay, because the application may depend on them."""
 
 
 @dataclass(slots=True)
