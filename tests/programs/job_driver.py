@@ -13,7 +13,7 @@ from redis import Redis, Sentinel
 
 ROLE, NODES = sys.argv[1], json.loads(sys.argv[2])
 LOGIN = f"{user}:secret@" if (user := os.environ.get("WORKER_USER")) else ""
-URL = "redis://{}{}:{}".format(LOGIN, *NODES[0])
+URL = "redis://{}{}:{}".format(LOGIN, *NODES[0]) if NODES else ""
 
 
 def connect(**options: object) -> Redis:
