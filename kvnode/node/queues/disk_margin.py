@@ -1,6 +1,6 @@
 """Decides which writes the leader accepts while the disks are full.
 
-Removals still work, so that an operator can make space. No job is handed out, because its writes would fail. The jobs
+Removals still work, so that an operator can make space. Pops do not, because the writes of a job would fail. The jobs
 that are running share a small budget (node/disk_health.py), with which they can finish or be put back.
 """
 
@@ -57,7 +57,6 @@ class DiskMargin:
         self._queues = queues
         self._workers = workers
         self._writes: dict[Connection, int] = {}  # of each neighbor
-        self._has_failed: dict[Connection, bool] = {}  # for each that has popped, whether a later write was refused
         self._failed_roles: set[int] = set()  # those whose jobs may have been refused their retry
 
     def admits(self, session: Session, spec: CommandSpec, command: Command) -> bool:
@@ -67,27 +66,20 @@ class DiskMargin:
         if self._node.config.drain_when_full:
             return not adding
         role, connection = self._workers.role_of(session), connection_of(session)
-        if any(self._fetches(session, role, write) or write[1][:2] == [b"HDEL", RECEIPTS] for write in writes):
+        if any(self._fetches(write) or write[1][:2] == [b"HDEL", RECEIPTS] for write in writes):
             return False
         if any(self._acknowledges(role, write) for write in writes):
             return False
         if not adding or role == DECLARED:
-            if any(is_pop(inner) for inner, _ in writes) and len(self._has_failed) < CONNECTIONS_MAX:
-                self._has_failed.setdefault(connection, False)
             return True
         if role == OUTSIDER or not all(map(_may_be_retry, adding)) or len(self._writes) >= CONNECTIONS_MAX:
             return False
         self._writes[connection] = self._writes.get(connection, 0) + 1
         return role == WORKER or self._writes[connection] <= NEIGHBOR_WRITES_MAX
 
-    def _fetches(self, session: Session, role: int, write: Write) -> bool:
-        """Safety: A pop may take a job, whatever its key. Only a plain pop gets the benefit of the doubt, because it
-        may be meant to make space, and only until its connection has needed to write."""
-        if not is_pop(write[0]):
-            return False
-        if write[0].blocks is not None or role == DECLARED or self._has_failed.get(connection_of(session), False):
-            return not self._queues.is_exempt(popped_keys(*write))
-        return self._queues.is_protected(session.database, *write)
+    def _fetches(self, write: Write) -> bool:
+        """Safety: Any pop may take a job, unless the operator has said otherwise. Redis refuses them too."""
+        return is_pop(write[0]) and not self._queues.is_exempt(popped_keys(*write))
 
     def _acknowledges(self, role: int, write: Write) -> bool:
         """Safety: A worker acknowledges a job even if its retry was refused, which would delete the only copy."""
@@ -114,10 +106,8 @@ class DiskMargin:
             raise CommandError(self._node.disk.refusal or "")
 
     def on_refused(self, session: Session, spec: CommandSpec, command: Command) -> None:
-        role, connection = self._workers.role_of(session), connection_of(session)
+        role = self._workers.role_of(session)
         adding = [inner for inner, _ in writes_in(spec, command) if not inner.frees and not is_pop(inner)]
-        if adding and connection in self._has_failed:
-            self._has_failed[connection] = True
         if role == DECLARED and adding:
             self._failed_roles.add(DECLARED)
         elif role != OUTSIDER and any(inner.name in PUSHES for inner in adding):
@@ -126,5 +116,4 @@ class DiskMargin:
     def sweep(self) -> None:
         if self._node.disk.refusal is None:
             self._writes.clear()
-            self._has_failed.clear()
             self._failed_roles.clear()

@@ -14,7 +14,7 @@ from kvnode.store.command_table import find, try_resolve
 from kvnode.store.commands.transactions import commands_in
 from kvnode.store.execution.spec import WRITE, Command, CommandSpec, counted_keys
 
-PLAIN_POPS: Final = frozenset(("LPOP", "RPOP", "LMPOP", "ZPOPMIN", "ZPOPMAX", "ZMPOP", "LMOVE", "RPOPLPUSH"))
+PLAIN_POPS: Final = frozenset(("LPOP", "RPOP", "LMPOP", "ZPOPMIN", "ZPOPMAX", "ZMPOP", "SPOP", "LMOVE", "RPOPLPUSH"))
 SCHEDULE_REMOVALS: Final = frozenset(("ZREM", "ZREMRANGEBYRANK", "ZREMRANGEBYSCORE", "ZPOPMIN", "ZPOPMAX"))
 BULLMQ_STALLED: Final = BULLMQ.part("stalled")
 SCRIPT_KEYS_MAX: Final = 20
@@ -34,7 +34,7 @@ def writes_in(spec: CommandSpec, command: Command) -> list[Write]:
 
 
 def is_pop(spec: CommandSpec) -> bool:
-    """Whether a write hands out elements of a list, a sorted set or a stream's group."""
+    """Whether a write hands out elements of a list, a set, a sorted set or a stream's group."""
     return spec.blocks is not None or spec.name in PLAIN_POPS
 
 

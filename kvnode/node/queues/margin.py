@@ -36,9 +36,10 @@ from kvnode.store.memory_limit import OOM, PUSHES
 
 # Each level is a share of the margin. A write is admitted while the data has grown by no more than that.
 PUSH_LEVEL: Final = 4 / 16
+MOVE_LEVEL: Final = 7 / 16
 WRITE_LEVEL: Final = 8 / 16
 PACE_SHARE: Final = 2 / 16
-"""Raises these two levels for a connection that keeps pace with the workers."""
+"""Raises the levels of pushes and other writes for a connection that keeps pace with the workers."""
 CEILING: Final = 11 / 16
 """No write that a producer can make ends above this level, however large it is."""
 FETCHING_LEVEL: Final = 12 / 16
@@ -87,8 +88,11 @@ class MemoryMargin:
         if self.holds_jobs and self._must_wait(role, writes):
             remember_scripts(self._node.evaluation, session.scripts, command)
             raise limit.refusal(CommandError(OOM))
-        if is_pop(spec) and (self._fetches(role, (spec, command)) or (spec.blocks is not None and role != OUTSIDER)):
+        if self._fetches(role, (spec, command)):
             return True
+        if spec.blocks is not None:
+            # Safety: An unprotected move does not wait, so it fails as in Redis before the writes of its job would.
+            return role == DECLARED or (role != OUTSIDER and self._is_within(MOVE_LEVEL))
         if not spec.may_grow:
             return False
         if role != OUTSIDER and is_bullmq_script(spec, command):

@@ -376,7 +376,7 @@ def test_a_follower_with_a_full_disk_closes_its_waiters_and_subscribers():
 
 
 def test_a_long_pop_is_refused_at_once_on_a_full_disk():
-    cluster = led_by("A")
+    cluster = led_by("A", redeliver_exempt_keys="k")
     write(cluster, [b"RPUSH", b"k", *[b"x"] * 5_000])
     fill_disks(cluster)
     (leader,) = cluster.leaders

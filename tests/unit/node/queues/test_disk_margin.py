@@ -85,21 +85,12 @@ def test_a_full_disk_refuses_all_of_a_retry_by_rq(key):
 
 def test_a_full_disk_refuses_plain_pops_of_jobs_but_no_other_removal():
     cluster = with_jobs(redeliver_exempt_keys="tokens")
-    ask(cluster, "RPUSH log a b")
-    ask(cluster, "RPUSH tokens t")
+    ask(cluster, "RPUSH mail a b")
+    ask(cluster, "RPUSH tokens t u")
     fill_disks(cluster)
-    assert is_refused(ask(cluster, "RPOP queue:q"))
-    removals = ("LPOP log", "BLPOP tokens 0", "LTRIM queue:q 0 0", "DEL queue:q")
-    assert [ask(cluster, each) for each in removals] == [b"a", [b"tokens", b"t"], b"OK", 1]
-
-
-def test_a_full_disk_refuses_plain_pops_of_rq_under_another_prefix():
-    cluster = with_jobs()
-    ask(cluster, "RPUSH shop:queue:mail a")
-    ask(cluster, "SADD shop:queues shop:queue:mail")
-    ask(cluster, "SADD shop:workers shop:worker:1")
-    fill_disks(cluster)
-    assert is_refused(ask(cluster, "LPOP shop:queue:mail"))
+    assert all(is_refused(ask(cluster, pop)) for pop in ("RPOP queue:q", "LPOP mail", "ZPOPMIN urgent", "SPOP urls"))
+    removals = ("LPOP tokens", "BLPOP tokens 0", "LTRIM queue:q 0 0", "DEL queue:q")
+    assert [ask(cluster, each) for each in removals] == [b"t", [b"tokens", b"u"], b"OK", 1]
 
 
 @any_node
@@ -112,19 +103,6 @@ def test_a_blocking_pop_of_an_unknown_queue_waits_too(node):
     assert (impatient.take(), impatient.is_closed) == ([], True)  # A null would say that the list is empty.
     free_disks(cluster)
     assert worker.take() == [[b"mail", b"a"]]
-
-
-@any_node
-def test_a_worker_that_polls_an_unknown_queue_gets_no_more_jobs_once_one_could_not_write(node):
-    cluster = with_jobs()
-    ask(cluster, "RPUSH mail a b c")
-    fill_disks(cluster)
-    worker, operator = cluster.client(node), cluster.client(node)
-    assert is_refused(operator.ask("SET k v"))
-    assert worker.ask("LPOP mail") == b"a"
-    assert is_refused(worker.ask("SET result v"))
-    assert is_refused(worker.ask("LPOP mail"))
-    assert operator.ask("LPOP mail") == b"b"
 
 
 @any_node
