@@ -14,7 +14,7 @@ from kvnode.node.usage.prefixes import patterns_of
 SIBLINGS_MAX = 20
 """More prefixes than this after one stem are probably the names of users or objects, so only large ones stay apart."""
 SAMPLE_BYTES = 12
-"""A sample has this much of a name after its prefix, because the whole name of a login is a secret."""
+"""A sample has this much of a name after its longest prefix, because the whole name of a login is a secret."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +36,7 @@ class Group:
 
     @property
     def sample(self) -> bytes:
-        start = self.example[: len(self.pattern) - 1 + SAMPLE_BYTES]
+        start = self.example[: len(patterns_of(self.example)[-1]) - 1 + SAMPLE_BYTES]
         return start if start == self.example else start + b"..."
 
     @property

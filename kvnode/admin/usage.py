@@ -17,6 +17,7 @@ from kvnode.admin.cluster.overview import Overview
 from kvnode.admin.cluster.survey import refuse_strangers
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.system import System
+from kvnode.diagnosis.jobs import why_workers_wait
 
 Report = dict[str, Any]
 """The fields of node/usage/report.py, and `warnings`."""
@@ -75,6 +76,8 @@ def _warnings(overview: Overview, member: Answer, report: Report) -> Iterator[st
         yield f"{member.id} is not healthy, so its data may be out of date. See `kvnode status`."
     if overview.leader is not None and overview.why_no_writes:
         yield f"Writes are refused: {overview.why_no_writes.removesuffix('.')}."
+    if overview.leader is not None:
+        yield from why_workers_wait(overview.view.main)
     if uncounted := ", ".join(report["uncounted_members"]):
         is_old = overview.leader is not None and overview.view.cluster_version < versions.WORKER_COUNTS
         reason = f", because that needs cluster version {versions.WORKER_COUNTS}" if is_old else ""

@@ -19,10 +19,10 @@ LOGIN = "Give them the configuration from `kvnode client-config LIBRARY --worker
 def job_warnings(alive: Sequence[NodeInfo], leader: NodeInfo) -> list[str]:
     """Only the leader's `drain_when_full` applies, but any member may be elected."""
     draining = [DRAINING] if any(each.drain_when_full for each in alive) else []
-    return [*_why_workers_wait(leader), *_unprotected_workers(alive, leader), *draining]
+    return [*why_workers_wait(leader), *_unprotected_workers(alive, leader), *draining]
 
 
-def _why_workers_wait(leader: NodeInfo) -> Iterator[str]:
+def why_workers_wait(leader: NodeInfo) -> Iterator[str]:
     if leader.jobs_wait_for == "break":
         yield BREAK
     elif remedy := REMEDIES.get(leader.jobs_wait_for):
@@ -30,6 +30,11 @@ def _why_workers_wait(leader: NodeInfo) -> Iterator[str]:
             f"Workers get no jobs until {remedy}, because a job that cannot write is often lost. If yours never "
             "write or fail, `kvnode config set drain_when_full true` lets the workers empty the queues."
         )
+        if leader.jobs_wait_for == "memory" and leader.worker_user:
+            yield (
+                f"The worker_user {leader.worker_user!r} may use the whole margin above maxmemory. If producers log in "
+                "as that user too, they can stop the queues, so give them another one."
+            )
 
 
 def _unprotected_workers(alive: Sequence[NodeInfo], leader: NodeInfo) -> Iterator[str]:

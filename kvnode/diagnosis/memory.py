@@ -11,6 +11,8 @@ WARNING_SHARE = 0.9
 """The threshold of the alert KvnodeNearMaxmemory."""
 NO_LIMIT = "The cache grows without limit, because maxmemory is not set. Run `kvnode config set maxmemory SIZE`."
 
+START_WORKERS = " If waiting jobs fill it, start their workers instead, which may exceed the limit by a margin."
+
 
 def _kept_bytes(member: NodeInfo) -> int:
     """Return the size of the data that cannot be evicted."""
@@ -35,7 +37,7 @@ def memory_warnings(alive: Sequence[NodeInfo], leader: NodeInfo) -> list[str]:
     return [
         f"{data} takes {100 * used // limit}% of maxmemory, and writes stop at 100%. `kvnode usage` shows what fills "
         "it. Delete keys, declare a cache, or raise the limit with `kvnode config set maxmemory SIZE` if every member "
-        "has the memory. If waiting jobs fill it, start their workers instead, which may exceed the limit by a margin."
+        f"has the memory.{'' if leader.jobs_wait_for else START_WORKERS}"
     ]
 
 

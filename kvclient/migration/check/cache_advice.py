@@ -28,7 +28,7 @@ class CacheAdvice:
         self.policy = policy
         self._prefixes: Counter[tuple[int, bytes]] = Counter()  # of the keys that the source may evict, by database
         self._cache_prefixes: Counter[bytes] = Counter()
-        self._job_prefixes: set[bytes] = set()  # those of the cache prefixes that have queues too
+        self._job_prefixes: set[bytes] = set()  # those that have queues
         self._unclear_databases: set[int] = set()
         self._exemptions: set[bytes] = set()
 
@@ -43,7 +43,8 @@ class CacheAdvice:
         # A queue that stays may hold only the ids of jobs, whose own keys look like cached values.
         if type in (LIST, STREAM) or (type == ZSET and expires_ms == NO_EXPIRY) or library_of(key):
             self._unclear_databases.add(db)
-            self._job_prefixes.update([named[0]] if named else ())
+            if len(self._job_prefixes) < PREFIXES_MAX or named:
+                self._job_prefixes.update(found[0] for found in (named, _PREFIX.match(key)) if found)
         if named:
             self._cache_prefixes[named[0]] += self.may_evict(expires_ms)
         if not self.may_evict(expires_ms):
@@ -76,7 +77,8 @@ class CacheAdvice:
         if command := self.command():
             return f"If the application can lose these keys, run `{command}`"
         places = [
-            f"{prefix.decode()}* ({keys:,}{f' in database {db}' if db else ''})"
+            f"{prefix.decode()}* ({keys:,}{f' in database {db}' if db else ''}"
+            f"{', beside queues or jobs' if prefix in self._job_prefixes else ''})"
             for (db, prefix), keys in self._prefixes.most_common(LISTED_MAX)
         ]
         listing = ", ".join(places) + " and others" * (len(self._prefixes) > LISTED_MAX)

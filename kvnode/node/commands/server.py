@@ -207,6 +207,7 @@ def _why_not_replicated(host: Host, args: Command) -> CommandError:
 def config_resetstat(host: NodeHost, session: Session, args: Command) -> Reply:
     host.node.stats.reset()
     host.waiters.protection.clear()
+    host.waiters.workers.clear_refusals()
     host.status.reset_fsync_max()
     host.baseline.reset([*host.sections(set()).values(), host.security_fields()])
     return OK

@@ -75,6 +75,7 @@ class Workers:
         self._report_due_ms = 0.0
         self._refusals = 0  # the errors of workers and neighbors for lack of space, until an hour passes without one
         self._refused_ms = 0.0
+        self._user = ""  # `worker_user` at the last sweep
 
     def on_pop(self, session: Session, is_protected: bool) -> None:
         """Note a blocking pop of keys that may hold jobs."""
@@ -113,6 +114,9 @@ class Workers:
         if isinstance(session, ClientSession) and self.role_of(session) in (NEIGHBOR, WORKER):
             self._refusals, self._refused_ms = self._refusals + 1, self._node.turn.now_ms
 
+    def clear_refusals(self) -> None:
+        self._refusals = 0
+
     def _is_declared(self, session: Session) -> bool:
         user = self._node.config.worker_user
         return user != "" and session.login.username == user.encode()
@@ -136,7 +140,7 @@ class Workers:
 
         Safety: The length of a tag tells its form, so members agree on it while the cluster version changes."""
         node, role = self._node, self.role_of(session)
-        if role == OUTSIDER and not node.config.maxmemory and node.raft.has_disk_space:
+        if role == OUTSIDER and not node.config.maxmemory:
             return None
         number = connection_of(session)[1]
         if node.keyspace.version >= versions.WORKER_USER:
@@ -150,7 +154,8 @@ class Workers:
         if now_ms < self._report_due_ms:
             return
         self._report_due_ms = now_ms + REPORT_MS
-        if self._node.config.worker_user:  # The setting may be newer than a connection.
+        if self._node.config.worker_user != self._user:  # The setting may be newer than a connection.
+            self._user, self._refusals = self._node.config.worker_user, 0
             for session in list(filter(self._is_declared, self._fetching)):
                 self.forget(session)
         self._reported = {host: at_ms for host, at_ms in self._reported.items() if now_ms - at_ms < REPORT_LASTS_MS}

@@ -32,6 +32,12 @@ def test_a_follower_reports_the_memory_and_a_queue_without_workers(tools, client
     assert output[-1] == "3 jobs have no worker."
 
 
+def test_the_report_says_why_workers_get_no_jobs(tools, client):
+    client.ask("CONFIG CLUSTERSET value_bytes_max 10000 maxmemory 1")
+    client.ask("BLPOP rq:queue:mail 0"), client.ask(f"SET result {'x' * 9000}")
+    assert "Workers get no jobs until you delete keys" in " ".join(tools.run("usage").split())
+
+
 def test_an_empty_cluster_has_a_short_report(tools):
     assert lines(tools.run("usage"))[1:] == ["", "No key is known to be a job queue.", "", SEARCHED]
 

@@ -80,3 +80,5 @@ def test_without_a_command_the_advice_lists_the_prefixes():
     text = advice_for("volatile-lru", [PAGE, PAGE, QUEUE, (0, b"sess:TOKEN", STRING, LATER)]).text()
     assert "may evict a:* (2), sess:* (1). " in text
     assert "with cache_policy volatile-lru" in text
+    jobs = [(0, b"saq:job:1", STRING, LATER), (0, b"saq:queued", LIST, NO_EXPIRY)]
+    assert "may evict saq:* (1, beside queues or jobs). " in advice_for("volatile-lru", jobs).text()

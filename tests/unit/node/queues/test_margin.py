@@ -95,6 +95,15 @@ def test_fetching_stops_while_running_jobs_can_still_write(node, remedy):
     assert worker.take() == [[b"queue:q", b"b"]]
 
 
+def test_the_plain_pops_of_rq_under_another_prefix_are_held_too():
+    cluster = with_jobs()
+    for command in ("RPUSH shop:queue:q a", "SADD shop:queues shop:queue:q", "SADD shop:workers w", "RPUSH log a"):
+        ask(cluster, command)
+    exceed_maxmemory(cluster)
+    busy_worker(cluster, "A").ask(f"SET result {JOB * 62}")
+    assert (is_oom(ask(cluster, "LPOP shop:queue:q")), ask(cluster, "LPOP log")) == (True, b"a")
+
+
 def test_fetching_stops_before_the_large_results_of_jobs_are_refused():
     cluster = with_jobs()
     exceed_maxmemory(cluster)
@@ -304,6 +313,27 @@ def test_the_worker_of_an_unknown_queue_gets_shares_too(node, fetch):
     assert "no jobs" not in warnings(cluster)
 
 
+@any_node
+def test_an_unprotected_move_is_refused_before_the_writes_of_its_job(node):
+    cluster = with_jobs()
+    ask(cluster, f"RPUSH mail {' id' * 100}")
+    exceed_maxmemory(cluster)
+    worker = cluster.client(node)
+    while not is_oom(worker.ask("BLMOVE mail busy LEFT RIGHT 0")):
+        assert type(worker.ask(f"APPEND results {JOB}")) is int
+    assert ask(cluster, "LLEN mail") > 0
+
+
+@pytest.mark.parametrize("command", ["CONFIG RESETSTAT", "CONFIG CLUSTERSET worker_user jobs"])
+def test_the_count_of_refused_writes_starts_again(command):
+    cluster = with_jobs()
+    exceed_maxmemory(cluster)
+    flood(busy_worker(cluster, "B"), f"RPUSH queue:q {JOB}")
+    ask(cluster, command, "B")
+    cluster.run(1_100)
+    assert "refused" not in warnings(cluster)
+
+
 def test_the_warning_about_refused_writes_ends_after_an_hour():
     cluster = with_jobs()
     exceed_maxmemory(cluster)
@@ -348,6 +378,7 @@ def test_only_the_declared_user_gets_the_margin_and_not_its_address(node):
     assert is_oom(cluster.client(node).ask("SET k v"))
     assert (job.ask(f"SET result {JOB * 72}"), job.ask("RPUSH queue:q retry")) == (b"OK", 3)
     assert warnings(cluster).startswith("Workers get no jobs until you delete keys")
+    assert "If producers log in as that user too" in warnings(cluster)
 
 
 @any_node
