@@ -37,6 +37,7 @@ PAGE_PREFIX, PAGES, PAGE_BYTES = b"page:", 16, 256 * 1024
 LASTING_PAGE = PAGE_PREFIX + b"0"
 """Only this page has no TTL."""
 WORKER_USER = "worker"
+ADD_WORKER_USER = "ACL", "SETUSER", WORKER_USER, "on", ">secret", "~*", "+@all", "-@admin"
 STEP_S = 0.03
 RECONNECT_S = 0.2
 WORK_S_MAX = 0.1

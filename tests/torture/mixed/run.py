@@ -24,6 +24,7 @@ from tests.support.cluster.harness import HANG_S, PRODUCT_TIMEOUTS, STABLE_TIMEO
 from tests.torture import checks
 from tests.torture.clients import CLOSED, BalancedClient, Clients, Shared, Spec, all_workloads
 from tests.torture.mixed.application import (
+    ADD_WORKER_USER,
     DATABASE,
     LIST,
     PAGE_BYTES,
@@ -74,7 +75,7 @@ class MixedRounds(Rounds):
 
     def start(self) -> None:
         self.cluster.grow(len(self.options.ids))
-        self._ask("ACL", "SETUSER", WORKER_USER, "on", ">secret", "~*", "+@all", "-@admin")
+        self._ask(*ADD_WORKER_USER)
         self._ask("CONFIG", "CLUSTERSET", "worker_user", WORKER_USER)
         self.backups.restart_archiver()
 

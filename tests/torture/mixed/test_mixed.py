@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.cluster.harness import STABLE_TIMEOUTS, eventually
 from tests.torture.checks import Violation, read_logs
-from tests.torture.mixed.application import COUNTERS, DATABASE, RECORDED, Application, seq_of
+from tests.torture.mixed.application import ADD_WORKER_USER, COUNTERS, DATABASE, RECORDED, Application, seq_of
 from tests.torture.mixed.checks import check_copies, check_feed, check_jobs, check_pauses
 from tests.torture.mixed.cluster import FOUNDER, ChangingCluster
 from tests.torture.mixed.run import MixedRun
@@ -36,6 +36,7 @@ def founder(tmp_path: Path, library: Path) -> Iterator[ChangingCluster]:
 
 @pytest.fixture
 def application(founder: ChangingCluster) -> Application:
+    founder.client(founder.wait_for_leader()).execute_command(*ADD_WORKER_USER)
     return Application(founder, STABLE_TIMEOUTS["request_timeout_ms"])
 
 
