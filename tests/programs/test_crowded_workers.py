@@ -131,14 +131,15 @@ def test_no_more_jobs_are_lost_than_with_redis(library: Library, fault, tmp_path
 
 
 def test_huey_retries_the_tasks_that_a_full_disk_has_failed(server: Server, tmp_path: Path) -> None:
-    """RedisExpireHuey stores each error with SET first."""
-    library = PREFIXED["huey"]
-    with closing(launch(library, server, tmp_path, job_s=0.4)) as application:
+    """RedisExpireHuey stores each error with SET first. These tasks outlast their receipts."""
+    library = replace(PREFIXED["huey"], jobs=8)
+    with closing(launch(library, server, tmp_path, job_s=3)) as application:
         application.add_worker()
         eventually(lambda: application.jobs_run(), "the worker is busy")
+        supervise(application, 1)
+        eventually(lambda: not server.client.exists("kvnode:receipts"), "the pops are confirmed")
         with full_disk(server):
-            eventually(lambda: server.client.keys("huey.r.*"), "an error is stored")
-            supervise(application, 2)
+            supervise(application, FAULT_S)
         assert count_lost_jobs(library, application) == 0
 
 
