@@ -80,11 +80,10 @@ class ReadQueues:
                 self._turn.outputs.wants_turn |= bool(queue.waiting)
 
     def advance(self, may_evaluate: Callable[[], bool], evaluate: Callable[[PendingReply], None]) -> None:
-        """Start the reads whose turn has come."""
+        """Start the reads whose turn has come. If `may_evaluate` is false, it sees to it that this is called again."""
         for kind, queue in list(self.queues.items()):
             while queue.waiting and not queue.is_busy and self._obtain_memory(queue):
                 if not may_evaluate():
-                    self._turn.outputs.wants_turn = True
                     return
                 self.queues[kind] = self.queues.pop(kind)  # The other queues go first next time.
                 queue.running = pending = queue.waiting.popleft()

@@ -145,12 +145,21 @@ class Reads:
 
     def on_applied(self, applied_seq: int) -> None:
         if self._queues.queues:
-            self._queues.advance(self._may_evaluate, self._start)
+            self._queues.advance(self._may_continue, self._start)
         while self._applying and self._applying[0][0] <= applied_seq:
-            if not self._may_evaluate():
-                self._turn.outputs.wants_turn = True
+            if not self._may_continue():
                 return
             self._evaluate(heappop(self._applying)[2])
+
+    def _may_continue(self) -> bool:
+        """Return whether a waiting read may be evaluated now. If not, ask for another turn.
+
+        A long write asks for its own turns. It needs none during a cooldown, in which the node would otherwise spin."""
+        if self._may_evaluate():
+            return True
+        if not self._applier.evaluation.is_partial:
+            self._turn.outputs.wants_turn = True
+        return False
 
     def _may_evaluate(self) -> bool:
         """Whether the turn has budget left to evaluate a read, and the state is safe to read.

@@ -79,6 +79,27 @@ def test_a_cooldown_does_not_wait_for_an_unfinished_transaction(cluster: Cluster
     assert client.take() == [[1, 2]]
 
 
+def test_a_read_behind_an_unfinished_transaction_does_not_spin_during_a_cooldown(cluster: Cluster) -> None:
+    reader, writer = cluster.client("A"), cluster.client("A").send("MULTI", SLOW_WRITE, "INCR n")
+    cluster.settle()
+    writer.take()
+    cluster.stop_disk("A")  # The cooldown waits for this write.
+    cluster.client("A").send("SET k v")
+    cluster.settle()
+    cluster.hold("B>A C>A")
+    reader.send("KEYS n")
+    cluster.settle()
+    writer.send("EXEC")
+    cluster.settle()
+    cluster.heal()
+    node = cluster["A"]
+    assert (node.long_turns.is_cooling_down, node.services.reads.waits_for_applying) == (True, True)
+    assert not cluster.hosts["A"].outputs.wants_turn
+    cluster.start_disk("A")
+    cluster.run(100)
+    assert (writer.take(), reader.take()) == ([[1, 2]], [[b"n"]])
+
+
 def test_a_short_script_resends_nothing(cluster: Cluster) -> None:
     cluster.hold("A>B")
     cluster.client("A").send([b"EVAL", b"return redis.call('SET', 'k', 'v')", b"0"])
