@@ -82,7 +82,7 @@ def _warnings(found: Coverage) -> Iterator[str]:
     elif rules.prefixes and len(rules.databases | rules.volatile_databases) < DATABASES:
         yield "clients are not told about cache_keys: INFO says noeviction, although their keys with a TTL may match"
     if "random" in rules.orders:
-        yield "eviction is not random: the least used keys go first, as with the ending -lru"
+        yield "eviction is not random: the least used keys are evicted first, as with the ending -lru"
     if len(orders := sorted(rules.orders - {"", "random"})) > 1:
         yield f"all cache keys are evicted in one order, so the ending -{'ttl' if 'ttl' in orders else 'lfu'} applies"
 

@@ -1,6 +1,6 @@
 """Says what a command does to a job queue: whether it takes a job, adds one or only removes data.
 
-The functions that look at key names give hints. A hint only adds to what a worker may write.
+The functions that look at key names give hints. A hint only adds protection for jobs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Which cache keys go first under each policy."""
+"""Which cache keys are evicted first under each policy."""
 
 import pytest
 
