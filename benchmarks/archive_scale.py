@@ -20,7 +20,7 @@ import click
 import msgpack
 
 from benchmarks.systems.processes import resident_bytes
-from kvnode.admin.archive.names import Base, Run
+from kvnode.admin.history.archive.names import Base, Run
 from kvnode.log.checkpoint import DIGEST_BYTES, MAGIC
 from kvnode.log.record import frame
 from kvnode.versions import SUPPORTED

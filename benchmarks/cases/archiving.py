@@ -14,7 +14,7 @@ from benchmarks.load import Load
 from benchmarks.results import Sample
 from benchmarks.systems.kvnode import Kvnode
 from benchmarks.systems.processes import HOST, NotReady, resident_bytes
-from kvnode.admin.archive.names import CLAIMS
+from kvnode.admin.history.archive.names import CLAIMS
 from tests.support.cluster.s3_server import BUCKET, S3Server
 
 SET_FACTOR, IDLE_FACTOR = 3, 35

@@ -14,11 +14,11 @@ from itertools import chain, groupby
 from pathlib import Path
 from typing import Any
 
-from kvnode.admin.backup.build import summarize
-from kvnode.admin.backup.data_dir import read_membership
 from kvnode.admin.directory_info import DirectoryInfo, inspect_directory, require_data_directory
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.formatting import count, named
+from kvnode.admin.history.build import summarize
+from kvnode.admin.history.data_dir import read_membership
 from kvnode.admin.logged_members import membership_object, why_no_voter
 from kvnode.admin.reporter import Reporter
 from kvnode.log.backup_format import is_backup

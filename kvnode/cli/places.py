@@ -7,8 +7,8 @@ from pathlib import Path
 
 import click
 
+from kvnode.admin.history.places import Archive, LocalPlace, open_place
 from kvnode.admin.paths import path_of
-from kvnode.admin.sources.places import Archive, LocalPlace, open_place
 from kvnode.cli.connecting import current_system
 from kvnode.cli.progress import REPORTER
 

@@ -10,11 +10,11 @@ from typing import Any
 
 from kvclient.request_base import Request
 from kvnode import versions
-from kvnode.admin.archive.contents import checkpoint_header
 from kvnode.admin.archive.upstream import CompactedError, ContradictedError, Upstream
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.errors import Failure
 from kvnode.admin.fetching.client_port import ClientPortTransport
+from kvnode.admin.history.archive.contents import checkpoint_header
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import BadRecord, split
 from kvnode.node.protocol.reports import ARCHIVE_STATES

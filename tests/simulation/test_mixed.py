@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvnode.admin.archive.contents import Batch
+from kvnode.admin.history.archive.contents import Batch
 from kvnode.node.cache.cache import Cache
 from kvnode.node.cluster import split_guard
 from kvnode.node.cluster.split_guard import SplitGuard

@@ -7,10 +7,10 @@ from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from kvnode.admin.backup.download import empty_source
-from kvnode.admin.backup.source import end_of
-from kvnode.admin.recover.removals import removed_count
-from kvnode.admin.recover.selection import Scope
+from kvnode.admin.history.download import empty_source
+from kvnode.admin.history.source import end_of
+from kvnode.admin.recover.finding.removals import removed_count
+from kvnode.admin.recover.finding.selection import Scope
 from kvnode.log.record import Record
 from kvnode.store.effects import unwrap
 from kvnode.store.keyspace import KeySpace

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import msgpack
 
-from kvnode.admin.backup.download import empty_source
-from kvnode.admin.recover.history import Point, wanted_by
-from kvnode.admin.recover.loss import elements_of
-from kvnode.admin.recover.selection import Scope
-from kvnode.admin.recover.timeline import Affected, open_timeline
-from kvnode.admin.recover.undo import Undo
+from kvnode.admin.history.download import empty_source
+from kvnode.admin.recover.finding.point import Point, wanted_by
+from kvnode.admin.recover.finding.selection import Scope
+from kvnode.admin.recover.lost.loss import elements_of
+from kvnode.admin.recover.lost.timeline import Affected, open_timeline
+from kvnode.admin.recover.lost.undo import Undo
 from kvnode.admin.recover.values import ENTRIES
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record

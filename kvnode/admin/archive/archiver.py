@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from math import inf
 
-from kvnode.admin.archive import catalog
-from kvnode.admin.archive.catalog import Catalog
-from kvnode.admin.archive.contents import Header
-from kvnode.admin.archive.folder import Folder, UnusableError
 from kvnode.admin.archive.guard import HistoryGuard, check_claims
-from kvnode.admin.archive.names import Base, Run, SkipMarker
 from kvnode.admin.archive.patrol import Patrol
 from kvnode.admin.archive.upstream import CompactedError, ContradictedError, Download, Upstream
 from kvnode.admin.errors import Failure
 from kvnode.admin.formatting import moment
+from kvnode.admin.history.archive import catalog
+from kvnode.admin.history.archive.catalog import Catalog
+from kvnode.admin.history.archive.contents import Header
+from kvnode.admin.history.archive.folder import Folder, UnusableError
+from kvnode.admin.history.archive.names import Base, Run, SkipMarker
 from kvnode.admin.reporter import Reporter
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import BadRecord

@@ -8,12 +8,12 @@ from dataclasses import asdict
 from itertools import pairwise
 from typing import Any
 
-from kvnode.admin.archive.catalog import Catalog, MissingRange
-from kvnode.admin.archive.folder import UnusableError
-from kvnode.admin.archive.histories import SeveralHistoriesError
-from kvnode.admin.archive.reader import ArchiveReader
 from kvnode.admin.errors import Failure
 from kvnode.admin.formatting import moment
+from kvnode.admin.history.archive.catalog import Catalog, MissingRange
+from kvnode.admin.history.archive.folder import UnusableError
+from kvnode.admin.history.archive.histories import SeveralHistoriesError
+from kvnode.admin.history.archive.reader import ArchiveReader
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.verify import OK, verify_backup
 from kvnode.log.damage import FAILURE, WARNING

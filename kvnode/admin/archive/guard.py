@@ -10,12 +10,12 @@ import shlex
 from bisect import bisect_left
 from contextlib import suppress
 
-from kvnode.admin.archive.catalog import Catalog
-from kvnode.admin.archive.folder import Folder
-from kvnode.admin.archive.histories import Histories
-from kvnode.admin.archive.names import CONFLICTS, Base, Conflict, Point, Run
 from kvnode.admin.archive.upstream import ContradictedError, Upstream
 from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.history.archive.catalog import Catalog
+from kvnode.admin.history.archive.folder import Folder
+from kvnode.admin.history.archive.histories import Histories
+from kvnode.admin.history.archive.names import CONFLICTS, Base, Conflict, Point, Run
 from kvnode.log.mark import RecordEnd
 from kvnode.store.setting_names import is_foreign_claim
 

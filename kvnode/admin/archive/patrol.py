@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from kvnode.admin.archive.catalog import Catalog, MissingRange
-from kvnode.admin.archive.folder import Folder
-from kvnode.admin.archive.names import Base, Run
+from kvnode.admin.history.archive.catalog import Catalog, MissingRange
+from kvnode.admin.history.archive.folder import Folder
+from kvnode.admin.history.archive.names import Base, Run
 
 
 class Patrol:

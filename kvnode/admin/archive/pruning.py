@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 
-from kvnode.admin.archive import catalog
-from kvnode.admin.archive.catalog import Catalog
-from kvnode.admin.archive.contents import Batch
-from kvnode.admin.archive.folder import Folder
-from kvnode.admin.archive.histories import Histories
-from kvnode.admin.archive.names import Base, Run
 from kvnode.admin.errors import Failure
+from kvnode.admin.history.archive import catalog
+from kvnode.admin.history.archive.catalog import Catalog
+from kvnode.admin.history.archive.contents import Batch
+from kvnode.admin.history.archive.folder import Folder
+from kvnode.admin.history.archive.histories import Histories
+from kvnode.admin.history.archive.names import Base, Run
 from kvnode.log.record import BadRecord
 
 MERGE_MS = 3_600_000

@@ -11,13 +11,19 @@ from math import inf
 from typing import NoReturn, TypeVar
 
 from kvnode.admin.archive.archiver import LOOK_S, Archiver
-from kvnode.admin.archive.catalog import Catalog
-from kvnode.admin.archive.folder import DeletionRefusedError, Folder, UnusableError, identities_in, is_cluster_folder
 from kvnode.admin.archive.pruning import merge, prune
-from kvnode.admin.archive.stores.store import Store, StoreFailure, StoreRefusal, StrayKey
 from kvnode.admin.archive.upstream import Upstream
 from kvnode.admin.cluster.retrying import Retrier
 from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.history.archive.catalog import Catalog
+from kvnode.admin.history.archive.folder import (
+    DeletionRefusedError,
+    Folder,
+    UnusableError,
+    identities_in,
+    is_cluster_folder,
+)
+from kvnode.admin.history.archive.stores.store import Store, StoreFailure, StoreRefusal, StrayKey
 from kvnode.admin.reporter import Reporter
 from kvnode.node.protocol.reports import ARCHIVE_LOST, ARCHIVE_OK
 

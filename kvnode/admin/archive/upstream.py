@@ -11,10 +11,6 @@ from typing import NamedTuple, TypeVar
 from kvclient import requests
 from kvclient.cluster.node_info import NO_INFO, NodeInfo, Roster
 from kvclient.requests import command
-from kvnode.admin.archive import catalog
-from kvnode.admin.archive.contents import Batch, empty_checkpoint
-from kvnode.admin.archive.folder import IDENTITY
-from kvnode.admin.archive.names import Claim
 from kvnode.admin.cluster.connection import info_request
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.routes import Routes
@@ -28,6 +24,10 @@ from kvnode.admin.fetching.errors import (
     NotPermitted,
 )
 from kvnode.admin.fetching.fetcher import LogFetcher
+from kvnode.admin.history.archive import catalog
+from kvnode.admin.history.archive.contents import Batch, empty_checkpoint
+from kvnode.admin.history.archive.folder import IDENTITY
+from kvnode.admin.history.archive.names import Claim
 from kvnode.config.members import Address, parse_address
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord

@@ -9,11 +9,6 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvnode.admin.backup.build import Summary, summarize, write_backup
-from kvnode.admin.backup.choose_node import CERTIFICATE, CLIENT_PORT_ADVICE, REQUEST_TIMEOUT_S, BackupPlan, choose_node
-from kvnode.admin.backup.data_dir import scan_directory
-from kvnode.admin.backup.download import fetch_backup
-from kvnode.admin.backup.file import BackupWriter, VerifiedBackup
 from kvnode.admin.backup.replacing import publish, refuse_bad_target
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.survey import ask_each, pinned_to_view
@@ -24,6 +19,11 @@ from kvnode.admin.fetching.errors import (
     NoMemberLeft,
     TlsRefused,
 )
+from kvnode.admin.history.backup_file import BackupWriter, VerifiedBackup
+from kvnode.admin.history.build import Summary, summarize, write_backup
+from kvnode.admin.history.choose_node import CERTIFICATE, CLIENT_PORT_ADVICE, REQUEST_TIMEOUT_S, BackupPlan, choose_node
+from kvnode.admin.history.data_dir import scan_directory
+from kvnode.admin.history.download import fetch_backup
 from kvnode.admin.logged_members import why_no_voter
 from kvnode.admin.reporter import Reporter
 from kvnode.config.members import Address

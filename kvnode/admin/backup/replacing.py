@@ -8,10 +8,10 @@ from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 
-from kvnode.admin.backup.file import read_backup
-from kvnode.admin.backup.source import LogSource, identity_of
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.formatting import count
+from kvnode.admin.history.backup_file import read_backup
+from kvnode.admin.history.source import LogSource, identity_of
 from kvnode.admin.reporter import Reporter
 from kvnode.log.backup_format import is_backup
 from kvnode.log.checkpoint import key_entries

@@ -9,16 +9,16 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from kvnode.admin.backup.build import State, Summary, write_first_state
 from kvnode.admin.branch.folder import CONFIG, DATA, PASSWORD, SPACE_ADVICE, building_in, config_text
 from kvnode.admin.branch.rewriting import Counts, rewrite
 from kvnode.admin.branch.snapshot import RunningCluster, Snapshot, snapshot_of_cluster, snapshot_of_place
 from kvnode.admin.errors import Failure, Refusal
-from kvnode.admin.recover.history import Wanted
+from kvnode.admin.history.build import State, Summary, write_first_state
+from kvnode.admin.history.places import LocalPlace, open_place
+from kvnode.admin.recover.finding.point import Wanted
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.bootstrap import create_member
 from kvnode.admin.security.secret_files import write_files
-from kvnode.admin.sources.places import LocalPlace, open_place
 from kvnode.admin.system import System
 from kvnode.config import single_node
 from kvnode.log.backup_format import refuse_imports

@@ -19,9 +19,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from kvnode.admin.archive.histories import split_history
 from kvnode.admin.backup.create import staging_directory
 from kvnode.admin.errors import Refusal
+from kvnode.admin.history.archive.histories import split_history
 from kvnode.admin.paths import path_of
 from kvnode.log import hard_state, identity
 from kvnode.log.directory import is_ignored_file

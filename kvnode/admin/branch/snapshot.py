@@ -11,18 +11,18 @@ from kvclient import KVError
 from kvclient.cluster.view import ClusterView
 from kvclient.migration.servers.checks import SKEW_MS_MAX
 from kvclient.requests import command
-from kvnode.admin.backup.choose_node import REQUEST_TIMEOUT_S
 from kvnode.admin.backup.create import fetch_log
-from kvnode.admin.backup.data_dir import NoStateError
-from kvnode.admin.backup.source import LogSource
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.survey import members_of, pinned_to_view, survey
 from kvnode.admin.errors import Denied, Refusal
 from kvnode.admin.formatting import moment
-from kvnode.admin.recover.history import Wanted, find_point
-from kvnode.admin.recover.selection import Scope
+from kvnode.admin.history.choose_node import REQUEST_TIMEOUT_S
+from kvnode.admin.history.data_dir import NoStateError
+from kvnode.admin.history.places import BackupFile, Place
+from kvnode.admin.history.source import LogSource
+from kvnode.admin.recover.finding.point import Wanted, find_point
+from kvnode.admin.recover.finding.selection import Scope
 from kvnode.admin.reporter import Reporter
-from kvnode.admin.sources.places import BackupFile, Place
 from kvnode.config.members import Member, parse_address
 
 CLUSTER_LOG = "the cluster's log"

@@ -13,8 +13,8 @@ from contextlib import suppress
 from kvclient.migration.pieces import STEP_SUFFIX, is_temporary, temporary_name
 from kvclient.migration.servers.server import NoDatabase, Rejected, Server
 from kvclient.replies import ErrorReply
+from kvnode.admin.recover.finding.selection import Name
 from kvnode.admin.recover.folder import Job
-from kvnode.admin.recover.selection import Name
 from kvnode.store.glob import literals_of
 
 MARKER_S = 7 * 24 * 3600

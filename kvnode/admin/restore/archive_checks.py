@@ -12,14 +12,14 @@ from kvclient.cluster.node_info import NodeInfo
 from kvclient.cluster.view import ClusterView
 from kvclient.identity import IDENTITY_VARIABLE
 from kvclient.nodes import clean
-from kvnode.admin.archive.folder import Folder
 from kvnode.admin.archive.guard import check_claims
-from kvnode.admin.archive.histories import Histories
-from kvnode.admin.archive.reader import ArchiveReader
 from kvnode.admin.archive.upstream import ContradictedError, Upstream
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.survey import survey
 from kvnode.admin.errors import Failure, NoAnswer
+from kvnode.admin.history.archive.folder import Folder
+from kvnode.admin.history.archive.histories import Histories
+from kvnode.admin.history.archive.reader import ArchiveReader
 from kvnode.admin.restore.lineage import Installation
 from kvnode.admin.restore.newer_writes import Differs, records_after
 from kvnode.admin.restore.own_archive import VARIABLE, OwnArchive

@@ -19,7 +19,7 @@ from typing import Final
 
 import msgpack
 
-from kvnode.admin.backup.build import Summary
+from kvnode.admin.history.build import Summary
 from kvnode.log import hard_state as hard_states
 from kvnode.log import identity as identities
 from kvnode.log import mark as marks

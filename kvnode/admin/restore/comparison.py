@@ -11,15 +11,16 @@ from functools import cache, partial
 from pathlib import Path
 
 from kvclient.cluster.node_info import NodeInfo
-from kvnode.admin.archive.folder import Folder, identities_in
-from kvnode.admin.archive.histories import split_history
-from kvnode.admin.archive.reader import ArchiveReader
-from kvnode.admin.archive.stores.opening import is_url, open_store
-from kvnode.admin.archive.stores.patient import PatientStore
-from kvnode.admin.backup.build import Summary
-from kvnode.admin.backup.source import LogSource, identity_of
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.errors import Failure
+from kvnode.admin.history.archive.folder import Folder, identities_in
+from kvnode.admin.history.archive.histories import split_history
+from kvnode.admin.history.archive.reader import ArchiveReader
+from kvnode.admin.history.archive.stores.opening import is_url, open_store
+from kvnode.admin.history.archive.stores.patient import PatientStore
+from kvnode.admin.history.build import Summary
+from kvnode.admin.history.places import Archive, DataDirectory, Place
+from kvnode.admin.history.source import LogSource, identity_of
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore import newer_writes
 from kvnode.admin.restore.lineage import Lineage
@@ -29,7 +30,6 @@ from kvnode.admin.restore.restore import Plan
 from kvnode.admin.restore.restore_file import NewCluster
 from kvnode.admin.restore.survivors import fetch_log
 from kvnode.admin.restore.unfinished import has_run
-from kvnode.admin.sources.places import Archive, DataDirectory, Place
 from kvnode.log.directory import owners
 from kvnode.log.files import REAL
 from kvnode.log.mark import RecordEnd

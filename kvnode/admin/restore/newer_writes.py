@@ -13,18 +13,18 @@ from itertools import chain
 from pathlib import Path
 
 from kvclient.cluster.node_info import NodeInfo
-from kvnode.admin.archive.catalog import MissingRange
-from kvnode.admin.archive.contents import checkpoint_header
-from kvnode.admin.archive.reader import ArchiveReader
 from kvnode.admin.archive.upstream import read_claims
-from kvnode.admin.backup.data_dir import DirectoryScan, scan_directory
-from kvnode.admin.backup.source import LogSource, identity_of, settings_in, split_preamble
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.routes import Routes
 from kvnode.admin.errors import Failure
 from kvnode.admin.fetching.client_port import ClientPortTransport
 from kvnode.admin.formatting import count
-from kvnode.admin.sources.conflicts import checksum_at
+from kvnode.admin.history.archive.catalog import MissingRange
+from kvnode.admin.history.archive.contents import checkpoint_header
+from kvnode.admin.history.archive.reader import ArchiveReader
+from kvnode.admin.history.conflicts import checksum_at
+from kvnode.admin.history.data_dir import DirectoryScan, scan_directory
+from kvnode.admin.history.source import LogSource, identity_of, settings_in, split_preamble
 from kvnode.config.members import parse_address
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL

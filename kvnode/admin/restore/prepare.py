@@ -10,9 +10,9 @@ from itertools import chain
 from math import log2
 from pathlib import Path
 
-from kvnode.admin.backup.build import Summary, write_initial_checkpoint
-from kvnode.admin.backup.source import LogSource, end_of, identity_of
 from kvnode.admin.errors import Refusal
+from kvnode.admin.history.build import Summary, write_initial_checkpoint
+from kvnode.admin.history.source import LogSource, end_of, identity_of
 from kvnode.admin.restore.bootstrap import origin_of
 from kvnode.admin.restore.comparison import Comparison
 from kvnode.admin.restore.lineage import Lineage

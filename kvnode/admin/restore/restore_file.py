@@ -16,8 +16,8 @@ from dataclasses import astuple, dataclass, fields
 from pathlib import Path
 from typing import IO, Final
 
-from kvnode.admin.backup.build import Summary, summarize
 from kvnode.admin.errors import Refusal
+from kvnode.admin.history.build import Summary, summarize
 from kvnode.admin.restore.bootstrap import origin_of
 from kvnode.admin.restore.lineage import RESTORE_FILE, Installation, Lineage
 from kvnode.config.members import Member, is_generated_name, parse_members

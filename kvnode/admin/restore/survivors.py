@@ -10,9 +10,9 @@ from kvnode.admin.backup.create import back_up_cluster
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import OtherCluster, Refusal
+from kvnode.admin.history.places import BackupFile, DataDirectory
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.restore import RestoreRequest
-from kvnode.admin.sources.places import BackupFile, DataDirectory
 from kvnode.config.members import parse_address
 from kvnode.log.files import REAL
 from kvnode.log.repair.survey import MetadataFiles

@@ -17,9 +17,9 @@ from itertools import count
 from pathlib import Path
 from typing import IO
 
-from kvnode.admin.backup.data_dir import NoStateError, scan_directory
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Refusal
+from kvnode.admin.history.data_dir import NoStateError, scan_directory
 from kvnode.admin.restore.bootstrap import create_member
 from kvnode.admin.restore.newer_writes import Restored, claims_of, in_directory
 from kvnode.admin.restore.restore_file import NewCluster, unpack

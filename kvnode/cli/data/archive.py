@@ -80,8 +80,8 @@ def archive(
       130  --once was interrupted by Ctrl-C (143: by SIGTERM)
     """
     from kvnode.admin.archive.service import UPLOAD_S, Service
-    from kvnode.admin.archive.stores.opening import open_store
     from kvnode.admin.archive.upstream import Upstream
+    from kvnode.admin.history.archive.stores.opening import open_store
     from kvnode.node.protocol.reports import ARCHIVE_INTERVAL_MS_MAX
     from kvnode.runtime.tuning.allocator import return_large_buffers
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.admin.errors import Refusal
 from kvnode.admin.formatting import moment
-from kvnode.admin.recover.history import Wanted
+from kvnode.admin.recover.finding.point import Wanted
 from kvnode.cli.progress import REPORTER
 from kvnode.cli.timestamps import parse_age, parse_moment
 

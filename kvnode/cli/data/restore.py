@@ -118,9 +118,9 @@ def restore(
       2    invalid usage, an unusable source, or the step would not be safe
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
+    from kvnode.admin.history.places import LocalPlace
     from kvnode.admin.restore.restore import RestoreRequest, refuse_import_files, writing
     from kvnode.admin.restore.restore_file import NAME, is_restore_file
-    from kvnode.admin.sources.places import LocalPlace
     from kvnode.cli.places import place_of
 
     if survivors is not None and members is not None:
@@ -262,8 +262,8 @@ def _restore_server(path: Path | None, options: Options, file: Path | None, give
 
 
 def _restore_named_member(request: RestoreRequest, sources: Sequence[str], options: Options, file: Path | None) -> None:
+    from kvnode.admin.history.places import Archive
     from kvnode.admin.restore.restore import new_member, plan_restore, restore_member
-    from kvnode.admin.sources.places import Archive
     from kvnode.cli.data.restore_report import print_report
     from kvnode.log.record import SEQ_MAX
 

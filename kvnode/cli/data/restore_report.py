@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kvclient.cli.terminal import echo
-from kvnode.admin.backup.build import Summary
-from kvnode.admin.backup.data_dir import DirectoryScan
 from kvnode.admin.formatting import count, moment, user_names
+from kvnode.admin.history.build import Summary
+from kvnode.admin.history.data_dir import DirectoryScan
 from kvnode.admin.restore.newer_writes import NewerWrites
 from kvnode.admin.restore.restore import Plan, RestoreRequest, possible_losses
 from kvnode.admin.restore.restore_file import NAME

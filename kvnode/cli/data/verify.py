@@ -48,8 +48,8 @@ def verify(
       2  invalid usage, or DATA is not a readable data directory, backup or archive
     """
     from kvnode.admin.archive.checking import verify_archive
+    from kvnode.admin.history.places import Archive
     from kvnode.admin.restore.archive_checks import pinned_identity, with_confirmation, with_current_cluster
-    from kvnode.admin.sources.places import Archive
     from kvnode.admin.verify import seems_backup, verify_backup, verify_directory
     from kvnode.cli.places import place_of
 
@@ -107,7 +107,7 @@ def _places(directory: Path, check: dict[str, Any]) -> Iterator[str]:
 
 
 def _archive_lines(report: dict[str, Any]) -> Iterator[str]:
-    from kvnode.admin.archive.catalog import Span
+    from kvnode.admin.history.archive.catalog import Span
 
     rows = [
         (

@@ -6,8 +6,8 @@ import sys
 
 from kvclient.cli.streams import exit_if_output_closed
 from kvclient.cli.terminal import echo
-from kvnode.admin.archive.catalog import MissingRange
-from kvnode.admin.archive.reader import ArchiveReader
+from kvnode.admin.history.archive.catalog import MissingRange
+from kvnode.admin.history.archive.reader import ArchiveReader
 from kvnode.cli.inspect_log import entries
 from kvnode.cli.inspect_log.filters import Choice
 from kvnode.cli.inspect_log.views import View, in_checkpoint, terminal_width, write

@@ -158,7 +158,7 @@ def inspect_log(
         raise Refusal(f"--from {from_seq} is greater than --to {to_seq}")
     if from_time is not None and to_time is not None and from_time > to_time:
         raise Refusal("--from-time is later than --to-time")
-    from kvnode.admin.sources.places import LocalPlace
+    from kvnode.admin.history.places import LocalPlace
     from kvnode.cli.inspect_log.archive_view import show_archive
     from kvnode.cli.inspect_log.diff_view import show_diff
     from kvnode.cli.inspect_log.filters import Choice

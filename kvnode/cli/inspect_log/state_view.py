@@ -7,10 +7,10 @@ import tempfile
 from itertools import groupby
 from pathlib import Path
 
-from kvnode.admin.backup.source import split_preamble
 from kvnode.admin.formatting import count
+from kvnode.admin.history.source import split_preamble
+from kvnode.admin.history.state_at import state_at
 from kvnode.admin.logged_members import last_membership, membership_object, membership_text
-from kvnode.admin.sources.state_at import state_at
 from kvnode.cli.inspect_log.entries import escape
 from kvnode.cli.inspect_log.key_view import key_line, key_object
 from kvnode.cli.inspect_log.views import terminal_width, write

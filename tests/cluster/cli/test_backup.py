@@ -14,10 +14,11 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from kvnode.admin.backup import create, download
-from kvnode.admin.backup.choose_node import choose_node
+from kvnode.admin.backup import create
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.fetching import fetcher
+from kvnode.admin.history import download
+from kvnode.admin.history.choose_node import choose_node
 from kvnode.cli import main
 from kvnode.cli.progress import REPORTER
 from kvnode.config.members import Address

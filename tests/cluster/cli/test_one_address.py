@@ -10,12 +10,13 @@ import pytest
 
 from kvclient import NotApplied
 from kvclient.requests import command
-from kvnode.admin.backup import create, download
+from kvnode.admin.backup import create
 from kvnode.admin.cluster import live_cluster
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.survey import survey
 from kvnode.admin.fetching import fetcher
 from kvnode.admin.fetching.client_port import ClientPortTransport
+from kvnode.admin.history import download
 from kvnode.versions import SUPPORTED
 from tests.support.certificates import Authority
 from tests.support.cli.running import output_of

@@ -11,9 +11,9 @@ from itertools import islice
 import pytest
 
 from kvnode.admin.archive.pruning import MERGE_MS
-from kvnode.admin.archive.stores import patient
-from kvnode.admin.archive.stores.opening import open_store
-from kvnode.admin.archive.stores.store import TIMEOUT_VARIABLE, StoreFailure, StoreRefusal
+from kvnode.admin.history.archive.stores import patient
+from kvnode.admin.history.archive.stores.opening import open_store
+from kvnode.admin.history.archive.stores.store import TIMEOUT_VARIABLE, StoreFailure, StoreRefusal
 from tests.support.archive_stores import check_store
 from tests.support.cli.running import NEW
 from tests.support.cli.virtual_tools import SkippingClock, VirtualTools

@@ -16,8 +16,8 @@ from uuid import uuid4
 import pytest
 
 from kvclient.wire import in_background
-from kvnode.admin.archive.stores.opening import open_store
-from kvnode.admin.archive.stores.store import TIMEOUT_VARIABLE, StoreFailure, StoreRefusal
+from kvnode.admin.history.archive.stores.opening import open_store
+from kvnode.admin.history.archive.stores.store import TIMEOUT_VARIABLE, StoreFailure, StoreRefusal
 from kvnode.local.processes import is_stopped
 from tests.support.archive_stores import check_store
 from tests.support.certificates import Authority
@@ -217,7 +217,7 @@ def test_a_signal_interrupts_a_request(opened, scripted, call):
     opened(AWS_ENDPOINT_URL=scripted(lambda _: (asked.set(), over.wait(), (500, ""))[-1]))
     code = f"""
 import signal, sys
-from kvnode.admin.archive.stores import opening
+from kvnode.admin.history.archive.stores import opening
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
 opening.open_store("s3://{BUCKET}", timeout_s=3600).{call}
 """

@@ -9,7 +9,7 @@ from hashlib import sha256
 
 from kvnode.__main__ import main
 from kvnode.admin.archive import pruning, service
-from kvnode.admin.archive.stores import bucket
+from kvnode.admin.history.archive.stores import bucket
 
 
 class JournaledStore(bucket.BucketStore):

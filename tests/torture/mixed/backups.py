@@ -14,10 +14,10 @@ from random import Random
 from threading import Event
 from typing import Any
 
-from kvnode.admin.archive.contents import Batch
-from kvnode.admin.archive.folder import Folder
-from kvnode.admin.archive.histories import location_of
-from kvnode.admin.archive.stores.directory import DirectoryStore
+from kvnode.admin.history.archive.contents import Batch
+from kvnode.admin.history.archive.folder import Folder
+from kvnode.admin.history.archive.histories import location_of
+from kvnode.admin.history.archive.stores.directory import DirectoryStore
 from kvnode.log.record import encode
 from tests.support.cluster.harness import HANG_S, Cluster, eventually, node_environment, parse_info, program
 from tests.torture.checks import require

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.admin.backup.file import read_backup
+from kvnode.admin.history.backup_file import read_backup
 from kvnode.log.checkpoint import checkpoint_path
 from kvnode.log.directory import read_identity
 from kvnode.log.files import REAL

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvnode.admin.backup.data_dir import NoStateError, scan_directory
+from kvnode.admin.history.data_dir import NoStateError, scan_directory
 from kvnode.log.checkpoint import checkpoint_path, verify_checkpoint
 from kvnode.log.record import BadRecord
 from kvnode.log.retention import plan_retention

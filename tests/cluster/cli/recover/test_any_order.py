@@ -7,7 +7,8 @@ from random import Random
 import pytest
 
 from kvclient.migration.servers.server import Interrupted, Server
-from kvnode.admin.recover import markers, merging, values
+from kvnode.admin.recover import markers, values
+from kvnode.admin.recover.writing import merging
 from tests.support.cli.recovering import recover, seq_of
 from tests.support.cli.running import run
 from tests.support.forms import size

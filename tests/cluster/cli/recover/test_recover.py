@@ -13,7 +13,8 @@ from types import SimpleNamespace
 import pytest
 
 from kvclient.migration.servers.server import Interrupted, Server
-from kvnode.admin.recover import folder, writer
+from kvnode.admin.recover import folder
+from kvnode.admin.recover.writing import writer
 from tests.support.certificates import Authority
 from tests.support.cli.recovering import (
     LARGE,

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from kvnode.admin.archive.archiver import Archiver
-from kvnode.admin.archive.folder import Folder
 from kvnode.admin.archive.pruning import merge, prune
-from kvnode.admin.archive.stores.directory import DirectoryStore
 from kvnode.admin.archive.upstream import Upstream
+from kvnode.admin.history.archive.folder import Folder
+from kvnode.admin.history.archive.stores.directory import DirectoryStore
 from kvnode.cli.progress import REPORTER
 from tests.support.cli.running import NEW, output_of
 from tests.support.cli.virtual_tools import VirtualTools

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.admin.archive.contents import Batch
 from kvnode.admin.archive.pruning import MERGE_MS
-from kvnode.admin.archive.reader import ArchiveReader, download_directory
+from kvnode.admin.history.archive.contents import Batch
+from kvnode.admin.history.archive.reader import ArchiveReader, download_directory
 from kvnode.cli.progress import REPORTER
 from kvnode.log.directory import read_identity
 from kvnode.log.files import REAL

@@ -7,11 +7,12 @@ from pathlib import Path
 import pytest
 
 from kvnode import versions
-from kvnode.admin.archive import catalog, service
+from kvnode.admin.archive import service
 from kvnode.admin.archive.archiver import Archiver
-from kvnode.admin.archive.stores.directory import DirectoryStore
-from kvnode.admin.archive.stores.store import StoreFailure, StoreRefusal
 from kvnode.admin.archive.upstream import Upstream
+from kvnode.admin.history.archive import catalog
+from kvnode.admin.history.archive.stores.directory import DirectoryStore
+from kvnode.admin.history.archive.stores.store import StoreFailure, StoreRefusal
 from kvnode.cli.progress import REPORTER
 from kvnode.log.checkpoint import checkpoint_path
 from kvnode.log.record import encode

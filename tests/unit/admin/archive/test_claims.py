@@ -6,8 +6,8 @@ from unittest.mock import patch
 
 import pytest
 
-from kvnode.admin.archive.folder import Folder
 from kvnode.admin.archive.upstream import Upstream
+from kvnode.admin.history.archive.folder import Folder
 from kvnode.admin.restore.own_archive import VARIABLE
 from kvnode.node.commands import archive_claims
 from kvnode.store import setting_names

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from kvnode.admin.archive import pruning
-from kvnode.admin.archive.catalog import Catalog
 from kvnode.admin.archive.upstream import Upstream
 from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.history.archive.catalog import Catalog
 from kvnode.admin.restore.own_archive import VARIABLE
 from tests.support.cli.running import output_of
 

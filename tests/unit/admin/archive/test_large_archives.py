@@ -6,14 +6,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvnode.admin.archive import catalog, listing, pruning, service
+from kvnode.admin.archive import pruning, service
 from kvnode.admin.archive.archiver import Archiver
-from kvnode.admin.archive.catalog import Catalog
-from kvnode.admin.archive.listing import Listing
-from kvnode.admin.archive.names import LOG, Run
-from kvnode.admin.archive.stores.directory import DirectoryStore
-from kvnode.admin.archive.stores.store import StoreRefusal
 from kvnode.admin.archive.upstream import Upstream
+from kvnode.admin.history.archive import catalog, listing
+from kvnode.admin.history.archive.catalog import Catalog
+from kvnode.admin.history.archive.listing import Listing
+from kvnode.admin.history.archive.names import LOG, Run
+from kvnode.admin.history.archive.stores.directory import DirectoryStore
+from kvnode.admin.history.archive.stores.store import StoreRefusal
 from kvnode.admin.restore.own_archive import VARIABLE
 from kvnode.cli.progress import REPORTER
 from tests.support.forms import size

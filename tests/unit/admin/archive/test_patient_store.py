@@ -4,9 +4,9 @@ from math import inf
 
 import pytest
 
-from kvnode.admin.archive.stores import patient
-from kvnode.admin.archive.stores.directory import DirectoryStore
-from kvnode.admin.archive.stores.store import StoreFailure, StoreRefusal, StoreUnreachable
+from kvnode.admin.history.archive.stores import patient
+from kvnode.admin.history.archive.stores.directory import DirectoryStore
+from kvnode.admin.history.archive.stores.store import StoreFailure, StoreRefusal, StoreUnreachable
 from tests.support.archive_stores import check_store
 from tests.support.cli.virtual_tools import SkippingClock, finished
 

@@ -8,12 +8,13 @@ from random import Random
 
 import pytest
 
-from kvnode.admin.archive import catalog, pruning
-from kvnode.admin.archive.catalog import Catalog
-from kvnode.admin.archive.folder import Folder, UnusableError
-from kvnode.admin.archive.names import Base, Part, Run
+from kvnode.admin.archive import pruning
 from kvnode.admin.archive.pruning import MERGE_MS, merge, prune
-from kvnode.admin.archive.stores.store import StoreFailure
+from kvnode.admin.history.archive import catalog
+from kvnode.admin.history.archive.catalog import Catalog
+from kvnode.admin.history.archive.folder import Folder, UnusableError
+from kvnode.admin.history.archive.names import Base, Part, Run
+from kvnode.admin.history.archive.stores.store import StoreFailure
 from tests.support.cli.small_logs import flip
 from tests.support.forms import size
 

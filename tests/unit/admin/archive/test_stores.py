@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.admin.archive.stores import directory
-from kvnode.admin.archive.stores.directory import TEMPORARY, DirectoryStore
-from kvnode.admin.archive.stores.opening import is_url, open_store
-from kvnode.admin.archive.stores.store import StoreFailure, StoreRefusal
+from kvnode.admin.history.archive.stores import directory
+from kvnode.admin.history.archive.stores.directory import TEMPORARY, DirectoryStore
+from kvnode.admin.history.archive.stores.opening import is_url, open_store
+from kvnode.admin.history.archive.stores.store import StoreFailure, StoreRefusal
 from kvnode.log.files import REAL
 from tests.support.archive_stores import check_store
 
@@ -157,7 +157,7 @@ def test_an_invalid_variable_is_named_without_its_value(monkeypatch, name, value
 
 
 def test_without_the_extra_a_bucket_is_refused_with_the_command_that_adds_it(monkeypatch):
-    monkeypatch.delitem(sys.modules, "kvnode.admin.archive.stores.bucket", raising=False)
+    monkeypatch.delitem(sys.modules, "kvnode.admin.history.archive.stores.bucket", raising=False)
     monkeypatch.setitem(sys.modules, "obstore.store", None)
     with pytest.raises(StoreRefusal, match=r"extra `archive`.*pip install"):
         open_store("s3://bucket")

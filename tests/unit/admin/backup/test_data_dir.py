@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.admin.backup.data_dir import scan_directory
-from kvnode.admin.sources.conflicts import latest
+from kvnode.admin.history.conflicts import latest
+from kvnode.admin.history.data_dir import scan_directory
 from kvnode.log.checkpoint import checkpoint_path, write_checkpoint
 from kvnode.log.errors import LogError
 from kvnode.log.identity import cluster_id

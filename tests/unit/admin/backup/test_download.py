@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.admin.backup.download import fetch_backup
-from kvnode.admin.backup.file import BackupWriter, read_backup
 from kvnode.admin.fetching.errors import FetchError, Refused, Unreachable
 from kvnode.admin.fetching.fetcher import LogFetcher
+from kvnode.admin.history.backup_file import BackupWriter, read_backup
+from kvnode.admin.history.download import fetch_backup
 from kvnode.config.members import Address
 from kvnode.log.checkpoint import checkpoint_path, read_part, write_checkpoint
 from kvnode.log.identity import cluster_id

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.admin.backup.build import State, Summary, summarize, write_backup
-from kvnode.admin.backup.data_dir import scan_directory
-from kvnode.admin.backup.file import VerifiedBackup, read_backup
+from kvnode.admin.history.backup_file import VerifiedBackup, read_backup
+from kvnode.admin.history.build import State, Summary, summarize, write_backup
+from kvnode.admin.history.data_dir import scan_directory
 from kvnode.log.backup_format import HEAD, is_backup
 from kvnode.log.errors import ForeignLogError, LogError
 from kvnode.log.record import BadRecord, frame
@@ -51,7 +51,7 @@ def test_a_verified_backup_can_be_read_under_a_new_name() -> None:
 
 @pytest.mark.parametrize("step_bytes", [1, 300, 10_000])
 def test_reading_can_start_after_any_seq(step_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvnode.admin.backup.file.INDEX_STEP_BYTES", step_bytes)
+    monkeypatch.setattr("kvnode.admin.history.backup_file.INDEX_STEP_BYTES", step_bytes)
     disk = made(with_log=True)
     for source in (read_backup(disk, FILE), scan_directory(disk, DIRECTORY).source):
         for seq in range(38):
@@ -59,7 +59,7 @@ def test_reading_can_start_after_any_seq(step_bytes: int, monkeypatch: pytest.Mo
 
 
 def test_reading_after_a_seq_skips_the_earlier_records(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvnode.admin.backup.file.INDEX_STEP_BYTES", 300)
+    monkeypatch.setattr("kvnode.admin.history.backup_file.INDEX_STEP_BYTES", 300)
     disk = made(with_log=True)
     source = read_backup(disk, FILE)
     disk.put(FILE, bytes(disk.file(FILE).data).replace(RECORDS[1].raw, bytes(RECORDS[1].size)))

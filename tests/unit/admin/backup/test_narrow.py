@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
-from kvnode.admin.backup import narrow
-from kvnode.admin.backup.build import State, write_backup
-from kvnode.admin.backup.download import empty_source
-from kvnode.admin.backup.file import read_backup
-from kvnode.admin.backup.narrow import EMPTY, narrowed
+from kvnode.admin.history import narrow
+from kvnode.admin.history.backup_file import read_backup
+from kvnode.admin.history.build import State, write_backup
+from kvnode.admin.history.download import empty_source
+from kvnode.admin.history.narrow import EMPTY, narrowed
 from kvnode.log.checkpoint import BLOCK_BYTES, key_entries, place_of
 from kvnode.log.files import REAL
 from kvnode.log.mark import RecordEnd

@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from kvnode.admin.errors import Refusal
-from kvnode.admin.recover.history import find_point, wanted_by
-from kvnode.admin.recover.selection import Scope
-from kvnode.admin.sources.places import DataDirectory
+from kvnode.admin.history.places import DataDirectory
+from kvnode.admin.recover.finding.point import find_point, wanted_by
+from kvnode.admin.recover.finding.selection import Scope
 from kvnode.cli.progress import REPORTER
 from tests.support.cli.small_logs import FIRST, flip
 from tests.support.small_cluster import Cluster

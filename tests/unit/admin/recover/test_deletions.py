@@ -3,8 +3,8 @@
 import pytest
 
 from kvclient.migration.pieces import temporary_name
-from kvnode.admin.recover.deletions import ELEMENT_SPANS_MAX, LISTED_MAX, Kind, flush_seqs, recent_deletions
-from kvnode.admin.recover.selection import Scope
+from kvnode.admin.recover.finding.deletions import ELEMENT_SPANS_MAX, LISTED_MAX, Kind, flush_seqs, recent_deletions
+from kvnode.admin.recover.finding.selection import Scope
 from kvnode.cli.timestamps import parse_age
 from tests.support.undoing import log
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.admin.backup.data_dir import scan_directory
+from kvnode.admin.history.data_dir import scan_directory
 from kvnode.log.directory import read_identity
 from kvnode.log.files import REAL
 from kvnode.log.segment import segment_name

@@ -11,8 +11,8 @@ import pytest
 from click.testing import CliRunner
 
 from kvclient.cluster.node_info import NodeInfo
-from kvnode.admin.backup.data_dir import scan_directory
 from kvnode.admin.errors import Refusal
+from kvnode.admin.history.data_dir import scan_directory
 from kvnode.admin.restore.survivors import choose_logs
 from kvnode.cli import main
 from kvnode.config.config import load

@@ -8,8 +8,8 @@ from functools import cache, partial
 import pytest
 
 from kvclient.requests import parse_info
-from kvnode.admin.backup.build import write_initial_checkpoint
-from kvnode.admin.backup.data_dir import scan_directory
+from kvnode.admin.history.build import write_initial_checkpoint
+from kvnode.admin.history.data_dir import scan_directory
 from kvnode.admin.restore.bootstrap import create_member
 from kvnode.log.identity import Identity
 from kvnode.log.record import SEQ_MAX

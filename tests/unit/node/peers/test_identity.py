@@ -2,10 +2,10 @@
 
 import pytest
 
-from kvnode.admin.backup.build import write_backup
-from kvnode.admin.backup.data_dir import scan_directory
-from kvnode.admin.backup.file import read_backup
-from kvnode.admin.backup.source import identity_of
+from kvnode.admin.history.backup_file import read_backup
+from kvnode.admin.history.build import write_backup
+from kvnode.admin.history.data_dir import scan_directory
+from kvnode.admin.history.source import identity_of
 from kvnode.log.directory import read_identity
 from kvnode.node.cluster import cluster_version
 from kvnode.node.peers import wire

@@ -5,9 +5,9 @@ from functools import cache
 
 import pytest
 
-from kvnode.admin.backup.build import write_initial_checkpoint
-from kvnode.admin.backup.data_dir import scan_directory
-from kvnode.admin.backup.source import identity_of
+from kvnode.admin.history.build import write_initial_checkpoint
+from kvnode.admin.history.data_dir import scan_directory
+from kvnode.admin.history.source import identity_of
 from kvnode.admin.restore.bootstrap import create_member
 from kvnode.log.directory import read_identity
 from kvnode.log.identity import EMPTY_ORIGIN, Identity

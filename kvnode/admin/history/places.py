@@ -1,0 +1,242 @@
+"""How a tool opens a source: `open_place` turns the operator's argument into a Place, which reads any retained point.
+
+    The argument is                                        The place is
+    a URL, or a directory with an archive's objects        Archive
+    any other directory                                    DataDirectory
+    anything else                                          BackupFile, which refuses other files once it is read
+
+A *place* is what the help calls SOURCE. Reading one gives a LogSource: a state and the contiguous records after it. A
+running cluster is no place, so a tool first saves its log as a backup (backup/create.py), and opens that file.
+
+`kvnode verify` and `inspect-log` must show corrupt parts too, so they go on to a place's `path` or `reader`.
+"""
+
+from __future__ import annotations
+
+import os
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from kvclient.identity import IDENTITY_VARIABLE
+from kvnode.admin.directory_info import require_data_directory
+from kvnode.admin.errors import Refusal
+from kvnode.admin.history.archive.catalog import MissingRange
+from kvnode.admin.history.archive.histories import split_history
+from kvnode.admin.history.archive.names import ANY_VERSION, CHECKPOINTS, LOG
+from kvnode.admin.history.archive.reader import ArchiveReader, download_directory, find_folder
+from kvnode.admin.history.archive.stores.opening import is_url, open_store
+from kvnode.admin.history.archive.stores.patient import PatientStore
+from kvnode.admin.history.backup_file import VerifiedBackup
+from kvnode.admin.history.data_dir import DirectoryScan, scan_directory
+from kvnode.admin.history.restore_point import seq_at, seq_in_archive
+from kvnode.admin.history.source import IndexedRecords, LogSource
+from kvnode.admin.paths import path_of
+from kvnode.admin.reporter import Reporter
+from kvnode.admin.system import System
+from kvnode.log.backup_format import is_backup
+from kvnode.log.files import REAL, read_piece
+from kvnode.log.mark import RecordEnd
+from kvnode.log.record import SEQ_MAX, BadRecord, Record
+
+RECENT_MS = 24 * 3600 * 1000
+"""How much of an archive counts as recent, at least."""
+PACKED = {0: (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh", b"PK\x03\x04"), 257: (b"ustar",)}
+"""The magic numbers of tar, zip and compressed files, by offset."""
+
+
+@contextmanager
+def open_place(
+    text: str, reporter: Reporter, system: System, as_path: Callable[[str], Path] = path_of
+) -> Iterator[LocalPlace | Archive]:
+    """Yield the place that an argument names. An archive's downloads are deleted afterwards. Raises Failure."""
+    if not text:
+        raise Refusal("the path or location is empty; if it comes from a variable, set that first")
+    location, history = split_history(text)
+    if not is_url(location) and not _seems_archive(location):
+        path = as_path(text)
+        yield (DataDirectory if os.path.isdir(path) else BackupFile)(path, reporter)  # noqa: PTH112 - It never raises.
+        return
+    store = open_store(location if is_url(location) else str(path_of(location)))
+    if is_url(store.location):
+        store = PatientStore(store, reporter.note, system)
+    if (folder := find_folder(store, reporter.note, os.environ.get(IDENTITY_VARIABLE), system)) is None:
+        raise Refusal(f"{store.location} has no archive; give the location that `kvnode archive` was started with")
+    with ExitStack() as stack:
+        try:
+            work = stack.enter_context(download_directory())
+        except OSError as error:
+            raise Refusal(f"cannot create a temporary directory: {error.strerror}; set TMPDIR") from None
+        yield Archive(ArchiveReader(folder, work, reporter, history), reporter)
+
+
+def _seems_archive(text: str) -> bool:
+    try:
+        path = path_of(text)
+        patterns = (above + kind for kind in (CHECKPOINTS, LOG) for above in ("", "[0-9a-f]" * 32 + "/"))
+        return path.is_dir() and any(_has_objects(folder) for pattern in patterns for folder in path.glob(pattern))
+    except (OSError, Refusal):
+        return False  # The command reports what is wrong with the path.
+
+
+def _has_objects(folder: Path) -> bool:
+    """`Path.glob` would hold all names of the folder in memory."""
+    with suppress(OSError), os.scandir(folder) as entries:
+        return any(ANY_VERSION.fullmatch(entry.name) for entry in entries)
+    return False
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """What a place has for one requested point."""
+
+    source: LogSource
+    until_seq: int
+    """The last entry to replay, or SEQ_MAX for all of them. A seq that was requested may lie outside `source`."""
+    scan: DirectoryScan | None = None
+    """What a data directory also shows, such as a gap and how much of its log is committed."""
+
+
+class Place(ABC):
+    """Somewhere that past data is kept. Its methods raise Failure, LogError, BadRecord or OSError.
+
+    Safety: A place is only read. `str` gives its name for messages."""
+
+    @property
+    def absolute(self) -> str:
+        """A name that does not depend on the working directory."""
+        return str(self)
+
+    @abstractmethod
+    def read(self, until_seq: int = SEQ_MAX, time_ms: int | None = None) -> Reading:
+        """Read the state at a seq or a time, whichever comes first. The default is the newest state."""
+
+    def read_range(self, first_seq: int, last_seq: int) -> Reading:
+        """Read every state from `first_seq` to `last_seq`, as far as the place has them."""
+        return replace(self.read(first_seq), until_seq=last_seq)
+
+    def read_recent(self) -> LogSource:
+        """Return the log in which to look for a mistake: all of it, or the last day of an archive."""
+        return self.read().source
+
+    def read_newest(self) -> LogSource:
+        """Return the newest state that can be read, even if a later one is lost. A restore takes its users from it."""
+        return self.read().source
+
+
+class LocalPlace(Place):
+    """A file or a directory on this machine."""
+
+    def __init__(self, path: Path, reporter: Reporter) -> None:
+        self.path, self._reporter = path, reporter
+
+    def __str__(self) -> str:
+        return str(self.path)
+
+    @property
+    def absolute(self) -> str:
+        return str(self.path.resolve())
+
+    def _seq_at(self, until_seq: int, time_ms: int | None) -> int:
+        return until_seq if time_ms is None else seq_at(self.path, time_ms, until_seq, self._reporter)
+
+
+class BackupFile(LocalPlace):
+    """A file of `kvnode backup`, or a checkpoint. The first `read` verifies all of it, unless it is `verified`.
+
+    Each later use of a source still checks what it reads."""
+
+    def __init__(self, path: Path, reporter: Reporter, verified: VerifiedBackup | None = None) -> None:
+        super().__init__(path, reporter)
+        self._verified = verified
+
+    def read(self, until_seq: int = SEQ_MAX, time_ms: int | None = None) -> Reading:
+        if self._verified is None:
+            self._refuse_other_files()
+            try:
+                self._verified = VerifiedBackup(REAL, self.path)
+            except BadRecord as bad:
+                raise Refusal(f"{self} is corrupt: {bad}. Copy the file again or use another backup") from None
+        return Reading(self._verified.source(self.path), self._seq_at(until_seq, time_ms))
+
+    def _refuse_other_files(self) -> None:
+        """Raise Refusal unless the file is a backup, even a corrupt one."""
+        if is_backup(REAL, self.path):
+            return
+        head = read_piece(REAL, self.path, 0, 512)
+        if any(head[at:].startswith(signs) for at, signs in PACKED.items()):
+            raise Refusal(f"{self} is a tar, zip or compressed file; unpack it first")
+        raise Refusal(f"{self} is not a backup, or its header is corrupt")
+
+
+class DataDirectory(LocalPlace):
+    """A node's data directory, or a copy of one. The node may be running."""
+
+    def read(self, until_seq: int = SEQ_MAX, time_ms: int | None = None) -> Reading:
+        require_data_directory(self.path)
+        scan = self._scan(seq := self._seq_at(until_seq, time_ms))
+        # If the log has a gap before the requested time, it is restored up to the gap, which is reported.
+        return Reading(scan.source, seq if seq == until_seq else min(seq, scan.source.end.seq), scan)
+
+    def read_recent(self) -> LogSource:
+        require_data_directory(self.path)
+        scan = self._scan(SEQ_MAX, from_oldest=True)
+        for why in filter(None, (scan.why_no_older, scan.why)):
+            self._reporter.warn(f"only a part of {self} is searched, because it has a gap: {why}")
+        return scan.source
+
+    def _scan(self, until_seq: int, *, from_oldest: bool = False) -> DirectoryScan:
+        with self._reporter.progress(f"reading {self}") as progress:
+            return scan_directory(REAL, self.path, until_seq, progress.of, from_oldest=from_oldest)
+
+
+class Archive(Place):
+    """One cluster's folder at a location of `kvnode archive`. Reading it downloads only the objects that are needed."""
+
+    def __init__(self, reader: ArchiveReader, reporter: Reporter) -> None:
+        self.reader, self._reporter = reader, reporter
+
+    def __str__(self) -> str:
+        return self.reader.location
+
+    def read(self, until_seq: int = SEQ_MAX, time_ms: int | None = None) -> Reading:
+        seq = until_seq if time_ms is None else seq_in_archive(self.reader, time_ms, until_seq)
+        return Reading(self.reader.source(seq), seq)
+
+    def read_range(self, first_seq: int, last_seq: int) -> Reading:
+        """The records after `first_seq` are streamed."""
+        archive = self.reader
+        start = archive.source(first_seq)
+        until_seq, last_seq = last_seq, min(last_seq, archive.catalog.last_seq)
+
+        def seek(seq: int) -> Iterator[Record]:
+            yield from start.records_after(seq)
+            for item in archive.items(max(start.end.seq, seq) + 1, last_seq):
+                if isinstance(item, MissingRange):  # Safety: The later states would lack the writes in that range.
+                    raise archive.refusal(f"seq {last_seq}", str(item))
+                yield item.record
+
+        runs = archive.catalog.runs_after(start.end.seq).starting_by(last_seq)
+        size, end_ms = start.size + runs.size(), runs[-1].latest_ms if runs else start.end_ms
+        source = replace(start, end=RecordEnd(last_seq), end_ms=end_ms, size=size, records=IndexedRecords(seek))
+        return Reading(source, until_seq)
+
+    def read_recent(self) -> LogSource:
+        catalog = self.reader.catalog
+        if not (spans := catalog.spans()):
+            return self.read().source
+        span = spans[-1]
+        old_enough = [base.seq for base in catalog.bases if base.time_ms <= span.last_ms - RECENT_MS]
+        first_seq = max([span.first_seq, *old_enough])
+        for missing in catalog.missing_ranges():
+            if missing.last_seq >= first_seq:
+                self._reporter.warn(f"{self}: {missing}")
+        return self.read_range(first_seq, span.last_seq).source
+
+    def read_newest(self) -> LogSource:
+        last_seq, source = self.reader.catalog.last_seq, self.reader.newest_readable()
+        if source.end.seq < last_seq:
+            self._reporter.warn(f"{self} cannot be read after seq {source.end.seq}; repeat any later changes of users")
+        return source

@@ -1,0 +1,322 @@
+"""Lists the flushes and deletions in a log.
+
+The log does not say which client removed something. Entries therefore count as one burst if they follow each other
+closely, are of the same Kind, and their keys have the same prefix. That separates a mistake from the application's
+routine.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from heapq import heappop, heappush
+from itertools import chain
+
+from kvnode.admin.history.source import LogSource
+from kvnode.admin.recover.finding.removals import (
+    BULK,
+    Effects,
+    Removal,
+    added_count,
+    effects_in,
+    removed_by,
+    removed_count,
+)
+from kvnode.admin.recover.finding.selection import Name, Scope, Undone
+from kvnode.admin.recover.finding.sketch import Sketch
+from kvnode.node.cache.rules import CacheRules
+from kvnode.store.database import DATABASES
+from kvnode.store.effects import unwrap
+from kvnode.store.setting_names import config_in
+
+KEY_MS, PAUSE_MS_MAX = 250, 3000
+"""Each removed key or element extends its burst by KEY_MS, to at most PAUSE_MS_MAX after that removal."""
+LARGE = 100
+LISTED_MAX, ROUTINE_LISTED_MAX = 5, 2
+"""The limit for flushes, and for the deletions of each size."""
+SPANS_MAX, ELEMENT_SPANS_MAX = 10, 500
+"""The ranges of seqs in a command. For deleted keys, --deletions-only can skip the entries in between instead."""
+EVICTED_PREFIXES_MAX = 1000
+CAPPED_MAX = 1000
+"""An entry that adds to a key and removes up to this many elements from it keeps it at its usual length."""
+_PREFIX = re.compile(rb"[A-Za-z_-]{1,40}[:/.]")
+_STEM = re.compile(rb"[^:]+:")
+_REMOVING = re.compile(rb"DEL|FLUSH|REM|POP|LSPLICE|XTRIM")
+
+
+class Kind(Enum):
+    KEYS = auto()
+    ROUTINE = auto()
+    """Each entry deletes a few keys and writes others, as when a job finishes."""
+    ELEMENTS = auto()
+    FEW_ELEMENTS = auto()
+    """Each entry removes a few elements. The burst is listed if their key is not refilled meanwhile."""
+    EVICTED = auto()
+    """Collections with one prefix were evicted, and may have been queues. The span has all evictions in the log."""
+
+
+@dataclass(slots=True)
+class Deletion:
+    """A flush, or a burst of entries that deleted `keys` keys and removed `elements` elements."""
+
+    spans: list[range]
+    """Between two of these, another entry has removed something. Above `spans_max`, the last has such entries too."""
+    time_ms: int
+    flush: str = ""
+    kind: Kind = Kind.KEYS
+    pattern: bytes | None = None
+    """A pattern that all its keys match."""
+    example: Name = (0, b"")
+    largest: Name = (0, b"")
+    """The key that lost the most elements in one entry."""
+    has_several: bool = False
+    """Other keys have lost elements too."""
+    keys: int = 0
+    elements: int = 0
+    weight: int = 0
+    """An estimate of all keys and elements that are gone."""
+    others: int = 0
+    """The number of other entries that removed something meanwhile."""
+    is_cache: bool = False
+    has_routine: bool = False
+    has_dequeues: bool = False
+    """Another entry removed a few elements just before one of its own, as when a job is dequeued and then deleted."""
+
+    @property
+    def spans_max(self) -> int:
+        return SPANS_MAX if self.keys else ELEMENT_SPANS_MAX
+
+    @property
+    def is_exact(self) -> bool:
+        return len(self.spans) <= self.spans_max and (self.has_routine or not self.has_dequeues)
+
+    @property
+    def undone(self) -> Undone:
+        """Safety: The entries in between may be workers' steps, and undoing those would repeat finished jobs."""
+        if self.is_exact:
+            return Undone(tuple(self.spans), evicted=self.kind is Kind.EVICTED)
+        return Undone(
+            (range(self.spans[0].start, self.spans[-1].stop),), deletions_only=bool(self.keys) and not self.has_routine
+        )
+
+
+def flush_seqs(source: LogSource, scope: Scope) -> Iterator[int]:
+    for record in source.records():
+        if b"FLUSH" in record.raw:
+            for seq, entry in enumerate(record.entries, record.first_seq):
+                if _flush_name(removed_by(effects_in(entry)).flushed, scope):
+                    yield seq
+
+
+def _flush_name(flushed: set[int], scope: Scope) -> str:
+    if not flushed or scope.db not in (None, *flushed):
+        return ""
+    return "FLUSHALL" if len(flushed) == DATABASES else f"FLUSHDB of database {', '.join(map(str, sorted(flushed)))}"
+
+
+def recent_deletions(source: LogSource, scope: Scope, report: Callable[[int], None]) -> tuple[list[Deletion], int]:
+    """Return the latest deletions of each size in log order, and the number of those that are left out."""
+    latest: dict[tuple[bool, ...], list[Deletion]] = {}
+    total = 0
+    for deletion in _Finder(source, scope).deletions(report):
+        if deletion.kind is Kind.FEW_ELEMENTS and deletion.weight < (BULK if scope.pattern is None else 1):
+            continue
+        total += 1
+        is_usual = deletion.is_cache or deletion.kind in (Kind.ROUTINE, Kind.FEW_ELEMENTS)
+        sizes = deletion.weight >= LARGE and not is_usual, deletion.weight >= BULK
+        group = bool(deletion.flush), deletion.kind is Kind.EVICTED, is_usual, *sizes
+        similar = sorted([*latest.get(group, ()), deletion], key=lambda each: each.spans[-1].stop)
+        latest[group] = similar[-(ROUTINE_LISTED_MAX if is_usual else LISTED_MAX) :]
+    listed = sorted(chain.from_iterable(latest.values()), key=lambda each: each.spans[0].start)
+    return listed, total - len(listed)
+
+
+@dataclass(slots=True)
+class _Burst:
+    """A deletion that later entries may still join. `number` counts the entries with removals up to its last one."""
+
+    deletion: Deletion
+    number: int
+    open_until_ms: int = 0
+    most_elements: int = 0
+
+    def add_entry(self, seq: int, number: int) -> None:
+        deletion, spans = self.deletion, self.deletion.spans
+        others, self.number = number - self.number - 1, number
+        deletion.others += others
+        start = seq if not spans or (others and len(spans) <= deletion.spans_max) else spans.pop().start
+        spans.append(range(start, seq + 1))
+
+    def add_elements(self, elements: dict[Name, int]) -> None:
+        deletion = self.deletion
+        for name, count in elements.items():
+            deletion.has_several |= bool(deletion.elements) and name != deletion.largest
+            deletion.elements += count
+            if count > self.most_elements:
+                self.most_elements, deletion.largest = count, name
+
+
+class _Finder:
+    """One pass over a log."""
+
+    def __init__(self, source: LogSource, scope: Scope) -> None:
+        self._source, self._scope = source, scope
+        self._sketch = Sketch(source.end_ms)
+        self._bursts: dict[tuple[Kind, bytes | None], _Burst] = {}
+        self._draining: dict[Name, Deletion] = {}
+        self._dequeues: dict[bytes | None, int] = {}
+        """The last entry of each open burst of FEW_ELEMENTS, until a deletion adopts it."""
+        self._ends: list[tuple[int, int, tuple[Kind, bytes | None]]] = []
+        """A heap with one item for each open burst: a time before which it does not end, its first seq and its id."""
+        self._number = self._time_ms = 0
+        self._settings: dict[bytes, bytes] = {}
+        self._cache = CacheRules({})
+        self._evictions = range(0)
+        self._evicted: dict[bytes | None, Deletion] = {}
+
+    def deletions(self, report: Callable[[int], None]) -> Iterator[Deletion]:
+        for block in self._source.state.blocks() if self._source.state else ():
+            self._sketch.apply(effects := [*map(unwrap, block)])
+            self._note_settings(effects)
+        for record in self._source.records():
+            report(record.size)
+            if may_remove := _REMOVING.search(record.raw):
+                self._time_ms = record.time_ms
+                yield from self._end(self._due())
+            if b"SETTING" in record.raw:
+                self._note_settings([effect for entry in record.entries for effect in effects_in(entry)])
+            for seq, entry in enumerate(record.entries, record.first_seq):
+                effects = effects_in(entry)
+                if may_remove:
+                    removal = removed_by(
+                        [each for each in effects if not self._sketch.is_expiry(*each, record.time_ms)]
+                    )
+                    if flush := _flush_name(removal.flushed, self._scope):
+                        yield from self._end([*self._bursts])
+                        self._ends.clear()
+                        yield Deletion([range(seq, seq + 1)], record.time_ms, flush)
+                    elif removal.keys or removal.elements:
+                        self._add(seq, removal, effects)
+                if effects and effects[0][1][0] == "EVICT":
+                    self._add_eviction(seq, record.time_ms, (effects[0][0], effects[0][1][1]))
+                self._sketch.apply(effects)
+                for db, effect in effects if self._draining else ():
+                    if (count := added_count(effect)) and (deletion := self._draining.get((db, effect[1]))):
+                        deletion.weight -= count
+        yield from self._end([*self._bursts])
+        yield from (replace(deletion, spans=[self._evictions]) for deletion in self._evicted.values())
+
+    def _add_eviction(self, seq: int, time_ms: int, name: Name) -> None:
+        """The data of a queue's jobs may have been evicted before or after it, and usually shares its first word."""
+        self._evictions = range(self._evictions.start or seq, seq + 1)
+        if self._scope.has(*name) and (elements := self._sketch.list_length(name) or self._sketch.size(name)):
+            stem = _STEM.match(name[1])
+            pattern = _exact_pattern(stem[0] if stem else name[1])
+            pattern = pattern and pattern + b"*" * bool(stem)
+            if pattern in self._evicted or len(self._evicted) < EVICTED_PREFIXES_MAX:
+                new = Deletion([], time_ms, kind=Kind.EVICTED, pattern=pattern, example=name)
+                deletion = self._evicted.setdefault(pattern, new)
+                deletion.keys += 1
+                deletion.weight += elements
+
+    def _note_settings(self, effects: Effects) -> None:
+        if changed := {effect[1]: effect[2] for _, effect in effects if effect[0] == "SETTING"}:
+            self._settings = {name: value for name, value in (self._settings | changed).items() if value}
+            self._cache = CacheRules(config_in(self._settings))
+
+    def _due(self) -> Iterator[tuple[Kind, bytes | None]]:
+        while self._ends and self._ends[0][0] < self._time_ms:
+            _, seq, id = heappop(self._ends)
+            if (until_ms := self._bursts[id].open_until_ms) < self._time_ms:
+                yield id
+            else:
+                heappush(self._ends, (until_ms, seq, id))
+
+    def _end(self, ids: Iterable[tuple[Kind, bytes | None]]) -> Iterator[Deletion]:
+        for id in ids:
+            deletion = self._bursts.pop(id).deletion
+            if deletion.kind is Kind.FEW_ELEMENTS:
+                self._draining.pop(deletion.example, None)
+                self._dequeues.pop(id[1], None)
+            if not deletion.keys and not deletion.has_several and deletion.pattern:
+                # Safety: Workers remove elements from other keys with the same prefix.
+                deletion.pattern = _exact_pattern(deletion.largest[1]) or deletion.pattern
+            yield deletion
+
+    def _add(self, seq: int, removal: Removal, effects: Effects) -> None:
+        keys = [name for name in removal.keys if self._scope.has(*name)]
+        removed = {} if removal.is_handover else removal.elements
+        elements = {name: count for name, count in removed.items() if self._scope.has(*name)}
+        self._number += bool(keys or elements)
+        elements = {
+            name: count for name, count in elements.items() if name not in removal.written or count > CAPPED_MAX
+        }
+        elements |= {name: length for name in keys if (length := self._sketch.list_length(name))}
+        weight = sum(elements.values()) + sum(max(1, self._sketch.size(name)) for name in keys if name not in elements)
+        is_routine = weight < BULK and bool(removal.written)
+        if not keys and (not elements or is_routine):
+            return
+        names = keys or [*elements]
+        pattern = _pattern_of(names, is_own=not keys or weight >= BULK)
+        if keys:
+            kind = Kind.ROUTINE if is_routine else Kind.KEYS
+        else:
+            kind = Kind.ELEMENTS if weight >= BULK or self._is_last_batch(pattern, effects) else Kind.FEW_ELEMENTS
+        burst = self._burst_for(seq, kind, pattern if self._scope.pattern is None or not keys else None, names[0])
+        burst.add_entry(seq, self._number)
+        burst.deletion.has_routine |= removal.is_routine
+        if kind is Kind.FEW_ELEMENTS:
+            self._dequeues[pattern] = seq
+        elif kind is Kind.KEYS and weight < BULK:
+            self._adopt_dequeue(burst.deletion, pattern)
+        burst.open_until_ms = min(
+            max(burst.open_until_ms, self._time_ms) + KEY_MS * weight, self._time_ms + PAUSE_MS_MAX
+        )
+        deletion = burst.deletion
+        deletion.keys += len(keys)
+        # An entry may remove one job from several keys, of which only the first is checked for additions.
+        deletion.weight += elements[names[0]] if kind is Kind.FEW_ELEMENTS else weight
+        deletion.is_cache &= all(self._cache.covers(db, key, False) for db, key in names)
+        burst.add_elements(elements)
+        if elements and pattern != _pattern_of([*names, *elements], is_own=True):
+            deletion.pattern = None
+
+    def _burst_for(self, seq: int, kind: Kind, pattern: bytes | None, example: Name) -> _Burst:
+        id = kind, pattern
+        if id not in self._bursts:
+            deletion = Deletion([], self._time_ms, "", kind, pattern, example, is_cache=True)
+            self._bursts[id] = _Burst(deletion, self._number - 1)
+            heappush(self._ends, (self._time_ms, seq, id))
+            if kind is Kind.FEW_ELEMENTS:
+                self._draining[example] = deletion
+        return self._bursts[id]
+
+    def _adopt_dequeue(self, deletion: Deletion, pattern: bytes | None) -> None:
+        if pattern and (seq := self._dequeues.pop(pattern, 0)):
+            self._bursts[Kind.FEW_ELEMENTS, pattern].deletion.weight -= 1
+            deletion.spans[0] = range(min(seq, deletion.spans[0].start), deletion.spans[0].stop)
+            deletion.has_dequeues = True
+
+    def _is_last_batch(self, pattern: bytes | None, effects: Effects) -> bool:
+        """A script that removes in batches ends with a short one. A worker takes one element from a queue."""
+        burst = self._bursts.get((Kind.ELEMENTS, pattern))
+        return burst is not None and all(
+            (db, effect[1]) == burst.deletion.example and (count > 1 or effect[0] in ("HDEL", "SREM"))
+            for db, effect in effects
+            if (count := removed_count(effect))
+        )
+
+
+def _pattern_of(names: list[Name], *, is_own: bool) -> bytes | None:
+    """Return a pattern for the keys' common prefix. With `is_own`, a single key without a prefix gets one too."""
+    first = names[0][1]
+    if (found := _PREFIX.match(first)) and all(key.startswith(found[0]) for _, key in names):
+        return found[0] + b"*"
+    return _exact_pattern(first) if is_own and all(key == first for _, key in names) else None
+
+
+def _exact_pattern(key: bytes) -> bytes | None:
+    """A command line cannot hold a NUL."""
+    return None if b"\0" in key else re.sub(rb"[*?[\\]", rb"\\\g<0>", key)

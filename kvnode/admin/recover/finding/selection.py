@@ -1,0 +1,86 @@
+"""The keys and entries that the operator selects."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+
+from kvclient.migration.pieces import TEMPORARY_PATTERN, is_temporary
+from kvclient.migration.servers.receipts import RECEIPTS
+from kvnode.admin.history.narrow import Name as Name
+from kvnode.store.glob import literals_of, matcher
+
+EXAMPLES = 5
+DELETIONS_ONLY, EVICTED = "--deletions-only", "--evicted"
+_TEMPORARY = TEMPORARY_PATTERN.strip(b"*")
+
+
+@dataclass(slots=True)
+class Tally:
+    """A number of keys, with the first few as examples."""
+
+    count: int = 0
+    examples: list[Name] = field(default_factory=list)
+
+    def add(self, db: int, keys: list[bytes]) -> None:
+        self.count += len(keys)
+        if keys:
+            self.examples = sorted(self.examples + [(db, key) for key in keys[:EXAMPLES]])[:EXAMPLES]
+
+
+class Scope:
+    """The keys that --match and --db allow. They all start with `prefix`."""
+
+    def __init__(self, pattern: bytes | None, db: int | None) -> None:
+        self.pattern, self.db = pattern, db
+        self.prefix = literals_of(pattern or b"")[0]
+        self._matches = None if pattern is None else matcher(pattern)
+
+    def has(self, db: int, key: bytes) -> bool:
+        # Safety: Old receipts would make the leader redeliver jobs, or displace those of the running ones.
+        if self.db not in (None, db) or key == RECEIPTS or (_TEMPORARY in key and is_temporary(key)):
+            return False
+        return self._matches is None or bool(self._matches(key))
+
+
+@dataclass(frozen=True, slots=True)
+class Undone:
+    """The entries to undo, as sorted ranges of seqs.
+
+    With `deletions_only`, the application's routine is excepted. So is an entry that deletes no key, apart from the
+    ids of deleted keys that it removes from a queue. With `evicted`, evictions are undone, and nothing else."""
+
+    spans: tuple[range, ...]
+    deletions_only: bool = False
+    evicted: bool = False
+
+    @classmethod
+    def parse(cls, text: str, *, deletions_only: bool = False, evicted: bool = False) -> Undone | None:
+        """Read text such as `42` or `42-50,61`."""
+        spans = []
+        for part in text.split(","):
+            found = re.fullmatch(r"([1-9][0-9]{0,17})(?:-([0-9]{1,18}))?", part.strip())
+            if not found or not (span := range(int(found[1]), int(found[2] or found[1]) + 1)):
+                return None
+            spans.append(span)
+        return cls(tuple(sorted(spans, key=lambda span: span.start)), deletions_only, evicted)
+
+    @property
+    def first_seq(self) -> int:
+        return self.spans[0].start
+
+    @property
+    def last_seq(self) -> int:
+        return max(span[-1] for span in self.spans)
+
+    @property
+    def option(self) -> str:
+        spans = ",".join(f"{span.start}-{span[-1]}" if len(span) > 1 else str(span.start) for span in self.spans)
+        return " ".join(["--undo", spans, *[DELETIONS_ONLY] * self.deletions_only, *[EVICTED] * self.evicted])
+
+    def has_flush(self, seq: int) -> bool:
+        """Return whether the flush in this entry is undone."""
+        return not self.evicted and seq in self
+
+    def __contains__(self, seq: int) -> bool:
+        return any(seq in span for span in self.spans)
