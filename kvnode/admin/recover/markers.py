@@ -13,7 +13,7 @@ from contextlib import suppress
 from kvclient.migration.pieces import STEP_SUFFIX, is_temporary, temporary_name
 from kvclient.migration.servers.server import NoDatabase, Rejected, Server
 from kvclient.replies import ErrorReply
-from kvnode.admin.recover.finding.selection import Name
+from kvnode.admin.history.narrow import Name
 from kvnode.admin.recover.folder import Job
 from kvnode.store.glob import literals_of
 

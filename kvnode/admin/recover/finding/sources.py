@@ -1,0 +1,122 @@
+"""Finds the history that a recovery reads: SOURCE, the cluster's log, or a log that an earlier run has saved."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+
+from kvclient.migration.servers.checks import SKEW_MS_MAX
+from kvclient.migration.servers.server import Server
+from kvnode.admin.backup.create import fetch_committed_log
+from kvnode.admin.cluster.connector import Connector
+from kvnode.admin.errors import OtherCluster, Refusal
+from kvnode.admin.formatting import moment
+from kvnode.admin.history.backup_file import VerifiedBackup
+from kvnode.admin.history.data_dir import NoStateError
+from kvnode.admin.history.places import RECENT_MS, Archive, BackupFile, Place
+from kvnode.admin.history.source import identity_of
+from kvnode.admin.recover.feed import has_flushed, runs_since
+from kvnode.admin.recover.finding.point import Point, Wanted, find_point
+from kvnode.admin.recover.finding.selection import Scope
+from kvnode.admin.recover.folder import Folder, Job
+from kvnode.admin.recover.markers import Markers
+from kvnode.admin.reporter import Reporter
+from kvnode.config.members import Address
+from kvnode.log.files import REAL
+from kvnode.log.record import SEQ_MAX, Record
+
+NAMED_LOGS_MAX = 3
+
+
+class Sources:
+    """The histories that one run of `kvnode recover` can read. A `place` is SOURCE, or None for the cluster's log."""
+
+    def __init__(
+        self, connector: Connector, addresses: Sequence[Address], server: Server, folder: Folder, reporter: Reporter
+    ) -> None:
+        self._connector, self._addresses, self._server, self._reporter = connector, addresses, server, reporter
+        self._folder = folder
+        self._newest: BackupFile | None = None
+
+    def find(self, place: Place | None, wanted: Wanted, scope: Scope, *, other_cluster: bool) -> Point:
+        """Return the requested point. Raises OtherCluster if its history is not this cluster's."""
+        point = self._find_point(place, wanted, scope)
+        identity = identity_of(point.source)
+        # Safety: A mistyped path must not mix another cluster's keys into this one.
+        if identity != self._connector.cluster_identity and not other_cluster:
+            raise OtherCluster(
+                f"{point.source.path} comes from another cluster, or from before a restore: its identity is "
+                f"{identity or 'unknown'}, not {self._connector.cluster_identity}. To use it, pass --other-cluster"
+            )
+        return point
+
+    def save_log(self, *, in_use: str = "") -> BackupFile:
+        """Safety: The recovery's own writes can compact the log, so it is saved before the first of them."""
+        self._server.ask(0, b"DBSIZE")  # This waits for a leader.
+        fetched = self._folder.work / "log"
+        fetch_committed_log(self._connector, self._addresses, fetched, self._reporter)
+        verified = VerifiedBackup(REAL, fetched)
+        path = self._folder.keep_log(fetched, verified.source(fetched), in_use=in_use)
+        self._reporter.note(f"the log is saved as {path}. It has all data, so delete it when you are done")
+        for earlier in [each for each in self._folder.logs() if each != path][:NAMED_LOGS_MAX]:
+            self._reporter.note(f"to search an earlier log, run: kvnode recover {shlex.quote(str(earlier))}")
+        return BackupFile(path, self._reporter, verified)
+
+    def records_after(self, point: Point, place: Place | None, job: Job, *, again: bool) -> Iterator[Record]:
+        """An archive is read for a day after the point. The cluster's log follows, if it was saved or is needed."""
+        seq = point.source.end.seq
+        yield from point.source.records_after(point.seq)
+        if isinstance(place, Archive):
+            with suppress(Refusal):  # The archive has a gap.
+                for record in place.read_range(point.seq, SEQ_MAX).source.records_after(seq):
+                    if record.time_ms > point.source.end_ms + RECENT_MS:
+                        break
+                    if record.first_seq > seq:
+                        seq = record.last_seq
+                        yield record
+        if place and not again and job.identity == self._connector.cluster_identity:
+            own = {path.stem for path in self._folder.ledgers()} | {each.run for each in self._folder.unsettled()}
+            # Safety: Only the cluster's log shows what a colleague has recovered since the source ends.
+            if runs_since(self._server, seq, Markers(self._server, job).prefixes) - own:
+                self._newest = self.save_log(in_use=place.absolute)
+        if self._newest and self._newest.path != point.source.path:
+            yield from self._newest.read_recent().records_after(seq)
+
+    def _find_point(self, place: Place | None, wanted: Wanted, scope: Scope) -> Point:
+        now_ms = self._server.now_ms()
+        if wanted.age_ms is not None:
+            wanted = Wanted(time_ms=now_ms - wanted.age_ms)
+        if wanted.time_ms and wanted.time_ms > now_ms + SKEW_MS_MAX:
+            raise Refusal(f"--until-time {moment(wanted.time_ms)} is in the future")
+        if place is not None:
+            point = find_point(place, wanted, scope, self._reporter)
+            if identity_of(point.source) == self._connector.cluster_identity:
+                self._check_lag(point, wanted, scope)
+            return point
+        newest = self._newest = self.save_log()
+        try:
+            return find_point(newest, wanted, scope, self._reporter)
+        except NoStateError as error:
+            problem = f"{error} For an earlier point, give an archive, a backup or an earlier log as SOURCE"
+        for path, (first_seq, last_seq) in self._folder.logs().items():
+            seq = wanted.undone.last_seq if wanted.undone else wanted.seq or first_seq
+            if path != newest.path and not wanted.is_last_flush and first_seq <= seq <= last_seq:
+                with suppress(NoStateError):
+                    point = find_point(BackupFile(path, self._reporter), wanted, scope, self._reporter)
+                    # Safety: A log that ends before the time lacks the writes up to it.
+                    if wanted.time_ms is None or point.seq < last_seq:
+                        return point
+        raise Refusal(problem)
+
+    def _check_lag(self, point: Point, wanted: Wanted, scope: Scope) -> None:
+        source = point.source
+        ends = f"{source.path} ends at seq {source.end.seq} ({moment(source.end_ms)})"
+        # Safety: The keys from before an older flush are outdated, and would keep the right ones from being written.
+        if wanted.is_last_flush and has_flushed(self._server, source.end.seq, scope.db) is not False:
+            raise Refusal(
+                f"{ends}, and the cluster may have been flushed since. Run `kvnode recover --undo flush` without "
+                f"SOURCE, or pass {point.option} for the last flush in the source"
+            )
+        if (wanted.time_ms or 0) > source.end_ms and point.seq == source.end.seq:
+            self._reporter.warn(f"{ends}, before that time, and lacks any later writes; omit SOURCE to include them")
