@@ -61,7 +61,7 @@ COMPILED = {
     "kvnode/scripting": "clock machine memory scripts source stopped_calls values",
     "kvnode/store": "command_table contents database digits effects evaluation events expiries field_expiry host "
     "journal key_batches key_index keyspace libraries limits loading memory_limit nested_calls running scan_order "
-    "script_sources sequence stored_digest table use_counts view watches",
+    "script_sources sequence stored_digest table use_counts verbs view watches",
     "kvnode/store/commands": "functions lists receipts scripts transactions",
     "kvnode/store/commands/hashes": "field_requests field_ttls hashes",
     "kvnode/store/commands/keys": "expiry",

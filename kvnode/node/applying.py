@@ -20,6 +20,7 @@ from kvnode.store.host import REPLAY, EvaluationHost
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.loading import load_block
 from kvnode.store.running import grows, run
+from kvnode.store.verbs import DELETIONS
 
 ENTRIES_PER_TURN = 20_000
 """The budget of a turn. Effects that take longer than ENTRY_S are charged by their time, so this is at most 20 ms."""
@@ -28,8 +29,8 @@ PULSE_BYTES: Final = 16 * 1024
 """Delivering the messages of a larger record, and freeing it, may take long and cannot be divided."""
 STEP_EFFECTS: Final = 32
 QUICK_VERBS: Final = frozenset(
-    {"SET", "UPD", "DEL", "EXPIREAT", "HSET", "HDEL", "SADD", "SREM", "ZADD", "ZREM", "LPUSH", "RPUSH", "XADD"}
-    | {"HEXPIREAT", "EVICT"}
+    {"SET", "UPD", "EXPIREAT", "HSET", "HDEL", "SADD", "SREM", "ZADD", "ZREM", "LPUSH", "RPUSH", "XADD"}
+    | {"HEXPIREAT", *DELETIONS}
 )
 """Up to STEP_EFFECTS of these are timed together, if each has few fields. Any other effect ends a step, because its
 size in the log says nothing about its cost."""

@@ -9,6 +9,7 @@ running         runs long writes, and the commands inside a transaction or scrip
 evaluation      how the leader executes writes
 view            what reads see; copies and snapshots for long reads
 keyspace        applies log entries, using the primitives of `contents`
+verbs           tells readers of the log what an entry adds and removes
 contents        all databases, and the primitives that change the selected one
 journal         the leader's undo journal
 database        the keys of one database, with their expiry times and a sorted index

@@ -17,12 +17,17 @@ Entry = tuple[Any, ...]
 
 ENTRY_BYTES: Final = 64 * 1024
 FIELD_BYTES: Final = 5  # the most that msgpack adds to a field
+AFTER_KEY: Final = slice(2, None)
 
 
 class Effect:
     """One kind of entry. `operands` names the fields after the verb, as `inspect-log --json` does: `name` for bytes and
     `name:int` for a number. If `repeated` is set, the last name stands for one or more groups of that many binary
-    fields. The last `optional` fields may be absent. `version` is the cluster version that the entry needs."""
+    fields. The last `optional` fields may be absent. `version` is the cluster version that the entry needs.
+
+    The other arguments describe the entry to readers of the log (verbs.py). `adds` and `removes` select the fields
+    that name the elements which it adds or removes. With `removes_count`, it removes as many as its operand `count`
+    says. With `deletes`, it deletes its key."""
 
     def __init__(
         self,
@@ -32,11 +37,19 @@ class Effect:
         repeated: int = 0,
         optional: int = 0,
         version: int = 0,
+        adds: slice | None = None,
+        removes: slice | None = None,
+        removes_count: bool = False,
+        deletes: bool = False,
     ) -> None:
         self.apply = apply
         self.repeated = repeated
         self.optional = optional
         self.version = version
+        self.adds = adds
+        self.removes = removes
+        self.removes_count = removes_count
+        self.deletes = deletes
         self.names = operands.replace(":int", "").split()
         self.form = "".join(["n" if name.endswith(":int") else "b" for name in operands.split()]) + "b" * (repeated - 1)
         """A letter for each field: "b" for bytes and "n" for a number."""

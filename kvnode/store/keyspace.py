@@ -75,6 +75,12 @@ def _del(keyspace: KeySpace, entry: Entry) -> None:
     keyspace.put(key, None)
 
 
+def _empty(keyspace: KeySpace, entry: Entry) -> None:
+    existing(keyspace, entry)
+    _, key, _count = entry
+    keyspace.put(key, None)
+
+
 def _expireat(keyspace: KeySpace, entry: Entry) -> None:
     existing(keyspace, entry)
     _, key, expires_ms = entry
@@ -183,8 +189,10 @@ KEY_EFFECTS: Final[dict[str, Effect]] = {
     **{verb: effect for type_ in TYPES.values() for verb, effect in type_.effects.items()},
     "EXPIREAT": Effect(_expireat, "key deadline_ms:int", version=versions.HASHES_AND_EXPIRY),
     "PERSIST": Effect(_persist, "key", version=versions.HASHES_AND_EXPIRY),
-    "DEL": Effect(_del, "key"),
-    "EVICT": Effect(_del, "key", version=versions.EVICTION),
+    "DEL": Effect(_del, "key", deletes=True),
+    "EVICT": Effect(_del, "key", version=versions.EVICTION, deletes=True),
+    "EMPTY": Effect(_empty, "key count:int", version=versions.DELETION_CAUSES, deletes=True, removes_count=True),
+    "RENAMED": Effect(_del, "key", version=versions.DELETION_CAUSES, deletes=True),
 }
 """Safety: each of these changes one key and depends only on that key, so checkpoints can fold keys separately."""
 DATABASE_EFFECTS: Final[dict[str, Effect]] = {

@@ -21,9 +21,7 @@ from kvnode.admin.formatting import moment
 from kvnode.cli.inspect_log.entries import IN_DATABASE, cut, field_moment, joined, named_operands, plain, quoted
 from kvnode.cli.inspect_log.stream_view import stream_object, stream_text
 from kvnode.store.effects import Entry, unwrap
-from kvnode.store.types.registry import TYPES
-
-_NAMED_TYPES = {verb: name for name, type_ in TYPES.items() if name not in ("string", "hash") for verb in type_.effects}
+from kvnode.store.verbs import value_type
 
 
 def key_line(number: int, key: bytes, entries: Iterable[Entry], now_ms: int, width: int | None) -> str:
@@ -74,7 +72,8 @@ def key_object(number: int, key: bytes, entries: Iterable[Entry], now_ms: int) -
 
 
 def _named_type(entries: list[Entry]) -> str:
-    return _NAMED_TYPES.get(entries[0][0], "") if entries else ""
+    name = value_type(entries[0]) if entries else ""
+    return "" if name in ("string", "hash") else name
 
 
 def _contents(entries: Iterable[Entry]) -> dict[str, Any]:

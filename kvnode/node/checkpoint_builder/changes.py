@@ -28,6 +28,7 @@ from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KEY_EFFECTS, LIBRARY_EFFECTS, MARKERS, MESSAGE_EFFECTS, SCRIPT_EFFECTS, KeySpace
 from kvnode.store.setting_names import is_deletion
 from kvnode.store.types.registry import effects_of
+from kvnode.store.verbs import DELETIONS
 
 Run = Iterable[tuple[bytes, Any]]
 """Pairs of key and change, sorted by key."""
@@ -178,7 +179,7 @@ class KeyChanges:
         """Add the next entry if it is an effect on keys, and return whether it is."""
         if verb == "SET":
             self._changes[entry[1]] = entry[2]
-        elif verb == "DEL" or verb == "EVICT":
+        elif verb in DELETIONS:
             self._changes[entry[1]] = None
         elif verb in KEY_EFFECTS:
             self._edit(verb, entry)

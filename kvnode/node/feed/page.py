@@ -12,6 +12,7 @@ from kvnode.packing import unpack_fields
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KEY_EFFECTS
 from kvnode.store.types.stream_value import DELIVERY, DELIVERY_BYTES, GROUP, ID_BYTES, SEEN, format_id
+from kvnode.store.verbs import DELETIONS
 
 PAGE_BYTES = 1024 * 1024
 """A page ends once it has this size, or once this much was examined for it. Tests lower it."""
@@ -22,7 +23,6 @@ WORK_SHIFT: Final = 7
 FLUSHES: Final = ("FLUSHALL", "FLUSHDB")
 
 _VERBS: Final = {verb: encode(verb, 2) for verb in (*KEY_EFFECTS, *FLUSHES, "RENAME", "RELOAD", "READY")}
-_VERBS["EVICT"] = _VERBS["DEL"]  # Released readers know no eviction.
 
 
 class Page:
@@ -72,7 +72,9 @@ class Page:
         if verb in KEY_EFFECTS:
             if not self.scope.has(database, effect[1]):
                 return
-            if verb == "XLOAD":
+            if verb in DELETIONS:  # Released readers know only DEL.
+                self._put(seq, time_ms, database, ("DEL", effect[1]))
+            elif verb == "XLOAD":
                 for each in _stream_rows(effect):
                     self._put(seq, time_ms, database, each[:2] if self._is_keys_only else each)
             else:

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.store.contents import Contents
-from kvnode.store.effects import Effect, Entry, existing, split
+from kvnode.store.effects import AFTER_KEY, Effect, Entry, existing, split
 from kvnode.store.native import mypyc_attr
 from kvnode.store.table import ELEMENT_BYTES, TABLE_BYTES, Garbage, Map, Table
 from kvnode.store.types.interface import DIGEST_BYTES, DIGEST_ITEM_BYTES, DIGEST_SLICE_BYTES, DigestPiece, length_of
@@ -409,8 +409,8 @@ HASH: Final[HashType] = HashType(
     Hash,
     (PackedHash, PackedTimedHash),
     {
-        "HSET": Effect(_hset, "key fields", repeated=2, version=versions.HASHES_AND_EXPIRY),
-        "HDEL": Effect(_hdel, "key fields", repeated=1, version=versions.HASHES_AND_EXPIRY),
+        "HSET": Effect(_hset, "key fields", repeated=2, version=versions.HASHES_AND_EXPIRY, adds=slice(2, None, 2)),
+        "HDEL": Effect(_hdel, "key fields", repeated=1, version=versions.HASHES_AND_EXPIRY, removes=AFTER_KEY),
         "HEXPIREAT": Effect(_hexpireat, "key field_deadlines_ms", repeated=2, version=versions.FIELD_EXPIRY),
         "HPERSIST": Effect(_hpersist, "key fields", repeated=1, version=versions.FIELD_EXPIRY),
     },

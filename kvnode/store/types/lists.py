@@ -8,7 +8,7 @@ from typing import Any, Final
 from kvnode import versions
 from kvnode.reply import CommandError
 from kvnode.store.contents import Contents
-from kvnode.store.effects import Effect, Entry, existing, split
+from kvnode.store.effects import AFTER_KEY, Effect, Entry, existing, split
 from kvnode.store.native import mypyc_attr
 from kvnode.store.sequence import Deque, ListValue
 from kvnode.store.types.interface import WRONG_TYPE, ValueType
@@ -213,18 +213,25 @@ class ListType(ValueType):
         return "quicklist"
 
 
-_LSPLICE: Final = Effect(_lsplice, "key index:int count:int elements", repeated=1, version=versions.COLLECTIONS)
+_LSPLICE: Final = Effect(
+    _lsplice,
+    "key index:int count:int elements",
+    repeated=1,
+    version=versions.COLLECTIONS,
+    adds=slice(4, None),
+    removes_count=True,
+)
 _LSPLICE.form = "bnn"  # A splice that only removes has no elements.
 
 LIST: Final[ListType] = ListType(
     "list",
     (Deque, PackedList),
     {
-        "LPUSH": Effect(_lpush, "key elements", repeated=1, version=versions.COLLECTIONS),
-        "RPUSH": Effect(_rpush, "key elements", repeated=1, version=versions.COLLECTIONS),
-        "LPOP": Effect(_lpop, "key count:int", version=versions.COLLECTIONS),
-        "RPOP": Effect(_rpop, "key count:int", version=versions.COLLECTIONS),
+        "LPUSH": Effect(_lpush, "key elements", repeated=1, version=versions.COLLECTIONS, adds=AFTER_KEY),
+        "RPUSH": Effect(_rpush, "key elements", repeated=1, version=versions.COLLECTIONS, adds=AFTER_KEY),
+        "LPOP": Effect(_lpop, "key count:int", version=versions.COLLECTIONS, removes_count=True),
+        "RPOP": Effect(_rpop, "key count:int", version=versions.COLLECTIONS, removes_count=True),
         "LSPLICE": _LSPLICE,
-        "LREM": Effect(_lrem, "key index:int count:int", version=versions.RANGE_REMOVALS),
+        "LREM": Effect(_lrem, "key index:int count:int", version=versions.RANGE_REMOVALS, removes_count=True),
     },
 )

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.store.contents import Contents
-from kvnode.store.effects import Effect, Entry, existing, split
+from kvnode.store.effects import AFTER_KEY, Effect, Entry, existing, split
 from kvnode.store.native import mypyc_attr
 from kvnode.store.table import SORT_SLICE, TABLE_BYTES, Table, sorted_names
 from kvnode.store.types.packed import (
@@ -110,7 +110,7 @@ SET: Final[SetType] = SetType(
     Set,
     (PackedSet,),
     {
-        "SADD": Effect(_sadd, "key members", repeated=1, version=versions.COLLECTIONS),
-        "SREM": Effect(_srem, "key members", repeated=1, version=versions.COLLECTIONS),
+        "SADD": Effect(_sadd, "key members", repeated=1, version=versions.COLLECTIONS, adds=AFTER_KEY),
+        "SREM": Effect(_srem, "key members", repeated=1, version=versions.COLLECTIONS, removes=AFTER_KEY),
     },
 )

@@ -13,7 +13,7 @@ from typing import Any, Final
 from kvnode import versions
 from kvnode.reply import CommandError
 from kvnode.store.contents import Contents
-from kvnode.store.effects import Effect, Entry, existing, split
+from kvnode.store.effects import AFTER_KEY, Effect, Entry, existing, split
 from kvnode.store.native import mypyc_attr
 from kvnode.store.table import SPREAD_MIN, Garbage, Table
 from kvnode.store.types.interface import WRONG_TYPE
@@ -438,8 +438,8 @@ SORTED_SET: Final[SortedSetType] = SortedSetType(
     SortedSet,
     (PackedSortedSet,),
     {
-        "ZADD": Effect(_zadd, "key members", repeated=2, version=versions.COLLECTIONS),
-        "ZREM": Effect(_zrem, "key members", repeated=1, version=versions.COLLECTIONS),
-        "ZREMRANGE": Effect(_zremrange, "key index:int count:int", version=versions.RANGE_REMOVALS),
+        "ZADD": Effect(_zadd, "key members", repeated=2, version=versions.COLLECTIONS, adds=slice(3, None, 2)),
+        "ZREM": Effect(_zrem, "key members", repeated=1, version=versions.COLLECTIONS, removes=AFTER_KEY),
+        "ZREMRANGE": Effect(_zremrange, "key index:int count:int", version=versions.RANGE_REMOVALS, removes_count=True),
     },
 )

@@ -8,7 +8,7 @@ from typing import Any, Final
 from kvnode import versions
 from kvnode.packing import pack_fields
 from kvnode.store.contents import Contents
-from kvnode.store.effects import Effect, Entry, existing
+from kvnode.store.effects import AFTER_KEY, Effect, Entry, existing
 from kvnode.store.types.interface import ValueType
 from kvnode.store.types.stream_dumps import dump_stream, extent_of, load_stream
 from kvnode.store.types.stream_value import (
@@ -188,9 +188,9 @@ STREAM: Final = StreamType(
     "stream",
     (Stream,),
     {
-        "XADD": _effect(_xadd, "key id fields", 2),
-        "XTRIM": _effect(_xtrim, "key count:int"),
-        "XDEL": _effect(_xdel, "key ids", 1),
+        "XADD": Effect(_xadd, "key id fields", repeated=2, version=versions.COLLECTIONS, adds=slice(2, 3)),
+        "XTRIM": Effect(_xtrim, "key count:int", version=versions.COLLECTIONS, removes_count=True),
+        "XDEL": Effect(_xdel, "key ids", repeated=1, version=versions.COLLECTIONS, removes=AFTER_KEY),
         "XSETID": _effect(_xsetid, "key last_id entries_added:int max_deleted_id"),
         "XGROUP": _effect(_xgroup, "key group last_id entries_read"),
         "XDELGROUP": _effect(_xdelgroup, "key group"),

@@ -43,7 +43,7 @@ def random_effect(random: Random, keyspace: KeySpace) -> Entry:
     hdel = ("HDEL", key, *random.choice([FIELDS[:count], FIELDS[count - 1 :]]))
     generic = [
         set_,
-        ("DEL" if key < other else "EVICT", key),
+        random.choice([("DEL", key), ("EVICT", key), ("EMPTY", key, 1), ("RENAMED", key)]),
         ("EXPIREAT", key, random.randint(1, 3)),
         ("PERSIST", key),
         ("RENAME", key, other),

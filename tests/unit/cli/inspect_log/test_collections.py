@@ -78,6 +78,8 @@ def test_the_listing_names_the_operands_of_every_effect(history):
         *TYPES["hash"].effects,
         "PERSIST",
         "EVICT",
+        "EMPTY",
+        "RENAMED",
     }
     assert all("key" in effect and effect.get("db", 0) == history.number for effect in effects)
     shown = [" ".join(words[3:]) for words in entries(inspect(history.data, "--key", "s", "--db", history.number))]
