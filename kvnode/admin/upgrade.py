@@ -16,9 +16,9 @@ from kvnode.admin.cluster.retrying import PATIENCE_S
 from kvnode.admin.cluster.survey import members_of
 from kvnode.admin.cluster_config import change, wait_until_applied
 from kvnode.admin.errors import Failure, Refusal
-from kvnode.admin.security import push_script
-from kvnode.admin.security.init_folders import OPERATOR, folder_name, has_own_servers, push_command
-from kvnode.admin.security.secret_files import write_files
+from kvnode.admin.installation import push_script
+from kvnode.admin.installation.creating import OPERATOR, folder_name, has_own_servers, push_command
+from kvnode.admin.installation.secret_files import write_files
 from kvnode.config.config import ConfigError, load
 from kvnode.config.parsing import decode_file
 from kvnode.log.identity import cluster_id

@@ -15,10 +15,10 @@ from kvnode.admin.branch.snapshot import RunningCluster, Snapshot, snapshot_of_c
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.history.build import State, Summary, write_first_state
 from kvnode.admin.history.places import LocalPlace, open_place
+from kvnode.admin.installation.secret_files import write_files
 from kvnode.admin.recover.finding.point import Wanted
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.bootstrap import create_member
-from kvnode.admin.security.secret_files import write_files
 from kvnode.admin.system import System
 from kvnode.config import single_node
 from kvnode.log.backup_format import refuse_imports

@@ -15,10 +15,10 @@ from typing import Final
 
 from kvnode.access.rules import as_utf8
 from kvnode.admin.errors import Refusal
+from kvnode.admin.installation.creating import OPERATOR, configure, folder_name, write_folders
+from kvnode.admin.installation.issuing import CA_CERT
+from kvnode.admin.installation.secret_files import write_files
 from kvnode.admin.security.acl_file import AclFile
-from kvnode.admin.security.init_folders import OPERATOR, configure, folder_name, write_folders
-from kvnode.admin.security.issuing import CA_CERT
-from kvnode.admin.security.secret_files import write_files
 from kvnode.config.config import Config, load
 from kvnode.config.members import Member, parse_member
 from kvnode.runtime.tls.contexts import TlsError, load_tls

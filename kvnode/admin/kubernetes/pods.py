@@ -12,11 +12,11 @@ from typing import Any, Final
 
 from kvnode.admin.cluster.retrying import Retrier
 from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.installation.creating import OPERATOR
+from kvnode.admin.installation.issuing import CA_CERT
 from kvnode.admin.kubernetes.kubectl import Kubectl
 from kvnode.admin.kubernetes.pod_folders import ARCHIVER_FILES, PodFolders, place_of, pod_name
 from kvnode.admin.restore import restore_file
-from kvnode.admin.security.init_folders import OPERATOR
-from kvnode.admin.security.issuing import CA_CERT
 from kvnode.admin.system import REAL_SYSTEM
 from kvnode.config.parsing import decode_file
 

@@ -18,10 +18,8 @@ from kvclient.cluster.node_info import Roster
 from kvclient.identity import IDENTITY_VARIABLE
 from kvnode.admin.cluster.survey import members_of
 from kvnode.admin.errors import Failure, Refusal
-from kvnode.admin.members import editing
-from kvnode.admin.reporter import Reporter
-from kvnode.admin.security import push_script
-from kvnode.admin.security.init_folders import (
+from kvnode.admin.installation import editing, push_script
+from kvnode.admin.installation.creating import (
     OPERATOR,
     folder_name,
     has_own_servers,
@@ -30,8 +28,9 @@ from kvnode.admin.security.init_folders import (
     shell_path,
     start_commands,
 )
-from kvnode.admin.security.issuing import member_hosts, read_summaries, write_certificate
-from kvnode.admin.security.secret_files import write_files
+from kvnode.admin.installation.issuing import member_hosts, read_summaries, write_certificate
+from kvnode.admin.installation.secret_files import write_files
+from kvnode.admin.reporter import Reporter
 from kvnode.config.config import Config, load
 from kvnode.config.members import Address, ConfigError, Member, is_loopback, parse_address
 from kvnode.config.memory import auto_maxmemory, machine_of

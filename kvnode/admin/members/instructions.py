@@ -13,7 +13,7 @@ from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.live_cluster import REQUEST_TIMEOUT_S, LeaderState
 from kvnode.admin.cluster.survey import members_of
 from kvnode.admin.errors import Denied
-from kvnode.admin.security.init_folders import member_text
+from kvnode.admin.installation.creating import member_text
 from kvnode.config.members import Member
 from kvnode.config.settings import ACCESS_FILES, SETTINGS
 

@@ -16,10 +16,11 @@ from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.live_cluster import LiveCluster
 from kvnode.admin.cluster.survey import Seed, Survey, refuse_denials
 from kvnode.admin.errors import Failure, Refusal
-from kvnode.admin.members import editing
+from kvnode.admin.installation import editing, push_script
+from kvnode.admin.installation.creating import OPERATOR, folder_name, shell_path
+from kvnode.admin.installation.lineage import CONFIG, PIN, Installation
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.comparison import Comparison
-from kvnode.admin.restore.lineage import CONFIG, PIN, Installation
 from kvnode.admin.restore.newer_writes import NewerWrites, between
 from kvnode.admin.restore.own_archive import OwnArchive, archived_end
 from kvnode.admin.restore.prepare import Prepared, Review, prepare
@@ -30,9 +31,7 @@ from kvnode.admin.restore.survivors import fetch_logs
 from kvnode.admin.restore.swap import rename_durably, too_late_to_undo
 from kvnode.admin.restore.unfinished import has_run
 from kvnode.admin.restore.user_changes import lost_user_changes
-from kvnode.admin.security import push_script
 from kvnode.admin.security.cluster_acl import ClusterAcl
-from kvnode.admin.security.init_folders import OPERATOR, folder_name, shell_path
 from kvnode.config.members import Member, is_loopback, parse_members
 
 TIMEOUT_S = 3.0

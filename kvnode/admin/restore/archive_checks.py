@@ -20,7 +20,7 @@ from kvnode.admin.errors import Failure, NoAnswer
 from kvnode.admin.history.archive.folder import Folder
 from kvnode.admin.history.archive.histories import Histories
 from kvnode.admin.history.archive.reader import ArchiveReader
-from kvnode.admin.restore.lineage import Installation
+from kvnode.admin.installation.lineage import Installation
 from kvnode.admin.restore.newer_writes import Differs, records_after
 from kvnode.admin.restore.own_archive import VARIABLE, OwnArchive
 from kvnode.config.members import ConfigError

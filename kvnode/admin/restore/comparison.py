@@ -21,9 +21,9 @@ from kvnode.admin.history.archive.stores.patient import PatientStore
 from kvnode.admin.history.build import Summary
 from kvnode.admin.history.places import Archive, DataDirectory, Place
 from kvnode.admin.history.source import LogSource, identity_of
+from kvnode.admin.installation.lineage import Lineage
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore import newer_writes
-from kvnode.admin.restore.lineage import Lineage
 from kvnode.admin.restore.newer_writes import NewerWrites, Restored
 from kvnode.admin.restore.own_archive import VARIABLE, OwnArchive
 from kvnode.admin.restore.restore import Plan

@@ -16,8 +16,8 @@ from kvclient.cluster.view import ClusterView
 from kvclient.credentials import ANONYMOUS
 from kvnode.admin.cluster.connection import Connection
 from kvnode.admin.cluster.connector import Connector
-from kvnode.admin.restore.lineage import CONFIG, Installation
-from kvnode.admin.security.init_folders import folder_name
+from kvnode.admin.installation.creating import folder_name
+from kvnode.admin.installation.lineage import CONFIG, Installation
 from kvnode.config.config import load
 from kvnode.config.members import ConfigError, Member
 from kvnode.config.memory import machine_of

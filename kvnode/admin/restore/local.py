@@ -11,9 +11,9 @@ from kvnode.admin.backup.create import staging_directory
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.directory_info import find_holder
 from kvnode.admin.errors import Refusal
+from kvnode.admin.installation.lineage import Lineage
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.comparison import Comparison
-from kvnode.admin.restore.lineage import Lineage
 from kvnode.admin.restore.own_archive import OwnArchive
 from kvnode.admin.restore.prepare import Prepared, Review, prepare
 from kvnode.admin.restore.restore import RestoreRequest

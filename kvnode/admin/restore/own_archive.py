@@ -13,7 +13,7 @@ from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.history.archive.folder import Folder
 from kvnode.admin.history.archive.stores.opening import open_store
 from kvnode.admin.history.archive.stores.store import Store
-from kvnode.admin.security.init_folders import OPERATOR, shell_path
+from kvnode.admin.installation.creating import OPERATOR, shell_path
 from kvnode.config.members import ConfigError
 from kvnode.config.parsing import decode_file
 

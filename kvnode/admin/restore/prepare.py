@@ -13,9 +13,9 @@ from pathlib import Path
 from kvnode.admin.errors import Refusal
 from kvnode.admin.history.build import Summary, write_initial_checkpoint
 from kvnode.admin.history.source import LogSource, end_of, identity_of
+from kvnode.admin.installation.lineage import Lineage
 from kvnode.admin.restore.bootstrap import origin_of
 from kvnode.admin.restore.comparison import Comparison
-from kvnode.admin.restore.lineage import Lineage
 from kvnode.admin.restore.newer_writes import NewerWrites
 from kvnode.admin.restore.restore import Plan, RestoreRequest, plan_restore
 from kvnode.admin.restore.restore_file import NewCluster, read_header, write_restore_file

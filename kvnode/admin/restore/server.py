@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import IO
 
 from kvnode.admin.errors import Refusal
-from kvnode.admin.restore.lineage import id_of
+from kvnode.admin.installation.lineage import id_of
 from kvnode.admin.restore.restore import writing
 from kvnode.admin.restore.restore_file import NewCluster, read_header
 from kvnode.admin.restore.settings_files import edit_files, revert_file, with_new_cluster

@@ -8,10 +8,10 @@ from pathlib import Path
 import tomlkit
 
 from kvnode.admin.errors import Refusal
-from kvnode.admin.members.editing import with_members, with_settings
+from kvnode.admin.installation.editing import with_members, with_settings
+from kvnode.admin.installation.secret_files import write_files
 from kvnode.admin.restore.restore_file import NewCluster
 from kvnode.admin.restore.swap import give_to_owner_of
-from kvnode.admin.security.secret_files import write_files
 from kvnode.config.members import ConfigError
 from kvnode.config.parsing import decode_file
 

@@ -7,9 +7,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from kvnode.admin.cluster.connector import Connector
+from kvnode.admin.installation.lineage import Installation
 from kvnode.admin.restore.archive_checks import archive_warnings
 from kvnode.admin.restore.dropped_members import dropped_member_warnings
-from kvnode.admin.restore.lineage import Installation
 from kvnode.admin.restore.own_archive import OwnArchive
 from kvnode.admin.restore.unfinished import next_step
 from kvnode.admin.status import StatusReport

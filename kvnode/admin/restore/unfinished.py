@@ -8,10 +8,10 @@ from pathlib import Path
 
 from kvclient.cluster.node_info import NodeInfo
 from kvclient.cluster.view import ClusterView
-from kvnode.admin.restore.lineage import Installation
+from kvnode.admin.installation.creating import shell_path
+from kvnode.admin.installation.lineage import Installation
 from kvnode.admin.restore.own_archive import archived_end
 from kvnode.admin.restore.restore_file import NewCluster, past_restores
-from kvnode.admin.security.init_folders import shell_path
 from kvnode.log.identity import EMPTY_ORIGIN, restored_seq
 
 

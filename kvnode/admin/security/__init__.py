@@ -1,1 +1,1 @@
-"""The files of `kvnode init`, `kvnode cert` and `kvnode user`: certificates, keys, passwords and the ACL file."""
+"""The users of `kvnode user`, in an ACL file or in the cluster's log."""

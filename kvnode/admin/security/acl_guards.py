@@ -11,9 +11,9 @@ from pathlib import Path
 
 from kvnode.access.users import DEFAULT, OPEN, User, hash_password
 from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.installation.secret_files import write_files
 from kvnode.admin.security.acl_file import AclFile
 from kvnode.admin.security.cluster_acl import ClusterAcl
-from kvnode.admin.security.secret_files import write_files
 from kvnode.config.parsing import PASSWORD_BYTES_MAX, decode_file, parse_password
 from kvnode.store.command_table import resolve
 

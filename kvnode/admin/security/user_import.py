@@ -9,11 +9,11 @@ from kvnode.access.users import DEFAULT
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.formatting import user_names
+from kvnode.admin.installation.secret_files import write_files
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.security.acl_file import AclFile, editing
 from kvnode.admin.security.acl_guards import is_admin
 from kvnode.admin.security.cluster_acl import STAY_LOCAL, ClusterAcl
-from kvnode.admin.security.secret_files import write_files
 
 
 def default_file(connector: Connector) -> Path:

@@ -54,8 +54,8 @@ def kubernetes() -> None:
 def init(out: Path, namespace: str, **options: Any) -> None:
     """Write the folders of `kvnode init` for pods, and operator/values.yaml. This does not contact Kubernetes."""
     with interruptible("nothing was written"):
+        from kvnode.admin.installation.creating import OPERATOR, shell_path
         from kvnode.admin.kubernetes.pod_folders import VALUES, create
-        from kvnode.admin.security.init_folders import OPERATOR, shell_path
 
         create(out, namespace, **options)
     echo(

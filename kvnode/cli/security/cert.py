@@ -54,7 +54,7 @@ def ca(folder: Path, days: int) -> None:
       3. Replace every CA file with the new ca.crt.
     """
     with interruptible("nothing was written"):
-        from kvnode.admin.security.issuing import write_ca
+        from kvnode.admin.installation.issuing import write_ca
 
         _report(write_ca(folder, days), days)
 
@@ -91,7 +91,7 @@ def issue(
     if member is None and hosts:
         raise Refusal("--host applies only to --member")
     with interruptible("nothing was written"):
-        from kvnode.admin.security.issuing import write_certificate
+        from kvnode.admin.installation.issuing import write_certificate
 
         _report(write_certificate(ca, out, member=member, hosts=hosts, client=client, replace=replace, days=days), days)
 
@@ -107,7 +107,7 @@ def renew(ca: Path, files: tuple[Path, ...], days: int) -> None:
     use `kvnode cert issue --replace`. FILE may be expired or from another CA, so renew only files that you trust.
     """
     with interruptible("nothing was written"):
-        from kvnode.admin.security.issuing import renew_files
+        from kvnode.admin.installation.issuing import renew_files
 
         _report(renew_files(ca, files, days), days)
 
@@ -116,7 +116,7 @@ def renew(ca: Path, files: tuple[Path, ...], days: int) -> None:
 @click.argument("files", metavar="FILE...", nargs=-1, required=True, type=path_type)
 def show(files: tuple[Path, ...]) -> None:
     """Show the role, hosts, issuer and validity of each certificate in each FILE."""
-    from kvnode.admin.security.issuing import read_summaries
+    from kvnode.admin.installation.issuing import read_summaries
 
     echo("\n\n".join(_describe(path, summary) for path in files for summary in read_summaries(path)))
 

@@ -60,7 +60,7 @@ def init(
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
     with interruptible("nothing was written"):
-        from kvnode.admin.security.init_folders import configure, next_steps, write_folders
+        from kvnode.admin.installation.creating import configure, next_steps, write_folders
 
         configs = configure(cluster, data, listen, cluster_name, http, sentinel_port_offset)
         write_folders(out, configs, hosts, days, ca_days)

@@ -9,10 +9,10 @@ import pytest
 
 from kvclient.cluster.node_info import Roster
 from kvnode.admin.errors import Refusal
-from kvnode.admin.members import editing
+from kvnode.admin.installation import editing
+from kvnode.admin.installation.creating import configure, write_folders
+from kvnode.admin.installation.issuing import read_summaries
 from kvnode.admin.members.folders import Folders
-from kvnode.admin.security.init_folders import configure, write_folders
-from kvnode.admin.security.issuing import read_summaries
 from kvnode.cli.progress import REPORTER
 from kvnode.config.config import load
 from kvnode.config.members import parse_member, parse_members

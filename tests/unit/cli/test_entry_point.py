@@ -54,7 +54,7 @@ def test_start_imports_no_other_command_and_no_optional_library(tmp_path):
 
 
 def test_a_command_handles_ctrl_c_itself_once_it_runs(tmp_path):
-    result = run_after(interrupt_at("kvnode.admin.security.issuing"), "cert", "ca", str(tmp_path))
+    result = run_after(interrupt_at("kvnode.admin.installation.issuing"), "cert", "ca", str(tmp_path))
     assert (result.returncode, result.stderr) == (130, "kvnode: interrupted; nothing was written\n")
 
 

@@ -110,7 +110,7 @@ def test_permissions_are_private_from_creation_with_any_umask(tmp_path, monkeypa
         initial_modes.append(os.fstat(descriptor).st_mode)
         fchmod(descriptor, mode)
 
-    import kvnode.admin.security.init_folders  # noqa: F401 - Its bytecode must not be cached with this umask.
+    import kvnode.admin.installation.creating  # noqa: F401 - Its bytecode must not be cached with this umask.
 
     monkeypatch.setattr(os, "fchmod", recording_fchmod)
     previous = os.umask(umask)

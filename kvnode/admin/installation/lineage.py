@@ -10,7 +10,7 @@ from typing import Final
 
 from kvclient.identity import IDENTITY_VARIABLE
 from kvclient.nodes import clean
-from kvnode.admin.security.init_folders import OPERATOR, folder_name
+from kvnode.admin.installation.creating import OPERATOR, folder_name
 from kvnode.config.config import Config, load
 from kvnode.log.identity import cluster_id
 

@@ -14,7 +14,7 @@ import tomlkit
 
 from kvclient.identity import IDENTITY_VARIABLE
 from kvclient.nodes import clean
-from kvnode.admin.security.init_folders import folder_name, member_text
+from kvnode.admin.installation.creating import folder_name, member_text
 from kvnode.config.members import Member, parse_members
 
 SUSPENDED = "# While it is down and being replaced: "

@@ -12,7 +12,7 @@ from typing import Final
 from kvnode.access import certificates
 from kvnode.access.certificates import CertificateError, Credential, Summary, summarize
 from kvnode.admin.errors import Refusal
-from kvnode.admin.security.secret_files import write_files
+from kvnode.admin.installation.secret_files import write_files
 from kvnode.config.members import is_ipv6, parse_host, why_invalid_id
 from kvnode.config.parsing import MIB, clean, decode_file
 

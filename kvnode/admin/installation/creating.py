@@ -15,9 +15,9 @@ from typing import Final
 from kvnode.access.certificates import create_ca, issue
 from kvnode.access.users import hash_password
 from kvnode.admin.errors import Refusal
-from kvnode.admin.security import push_script
-from kvnode.admin.security.issuing import CA_CERT, CA_KEY, member_hosts
-from kvnode.admin.security.secret_files import refuse_existing, write_files
+from kvnode.admin.installation import push_script
+from kvnode.admin.installation.issuing import CA_CERT, CA_KEY, member_hosts
+from kvnode.admin.installation.secret_files import refuse_existing, write_files
 from kvnode.config.config import Config, load, load_members
 from kvnode.config.members import (
     PEER_PORT_OFFSET,

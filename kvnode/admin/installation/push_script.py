@@ -11,7 +11,7 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
-from kvnode.admin.security.secret_files import write_files
+from kvnode.admin.installation.secret_files import write_files
 from kvnode.config.config import load
 from kvnode.config.members import ConfigError
 from kvnode.config.parsing import decode_file
@@ -54,7 +54,7 @@ def finds_folders(text: str) -> bool:
 
 
 def _template(name: str) -> bytes:
-    return (files("kvnode.admin.security") / "templates" / name).read_bytes()
+    return (files("kvnode.admin.installation") / "templates" / name).read_bytes()
 
 
 def _is_released(script: Path) -> bool:
