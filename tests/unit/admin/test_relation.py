@@ -105,6 +105,7 @@ def test_a_running_member(monkeypatch):
         assert tools.cluster.client("A").ask("SET k v") == b"OK"
         ends.append(RecordEnd(index.last_seq, 0, index.checksum_at(index.last_seq)))
     connector, address = tools.connector(), tools.address("A")
+    connector.routes.ids[address] = "A"
     connection = ClientPortTransport.open(connector, parse_address(address))
     member = outline_of_member(connector.info(address, "raft", 1), connection.fetch)
     for end, expected in zip(ends, ("AHEAD", "SAME"), strict=True):
