@@ -17,11 +17,12 @@ from kvnode.admin.cluster.survey import members_of
 from kvnode.admin.cluster_config import change, wait_until_applied
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.installation import push_script
-from kvnode.admin.installation.creating import OPERATOR, folder_name, has_own_servers, push_command
+from kvnode.admin.installation.instructions import has_own_servers, push_command
+from kvnode.admin.installation.layout import Layout
+from kvnode.admin.installation.lineage import id_of
 from kvnode.admin.installation.secret_files import write_files
 from kvnode.config.config import ConfigError, load
 from kvnode.config.parsing import decode_file
-from kvnode.log.identity import cluster_id
 
 HOLD = "cluster_version_max"
 _NEXT = "Upgrade the members one at a time. Once you need no rollback, run `kvnode upgrade finish`."
@@ -63,7 +64,7 @@ def _begin_in_files(state: LeaderState, root: Path | None) -> str:
 
 def _prepare_push(root: Path, roster: Roster) -> str:
     """Return how to copy the files. The folders of an earlier release may lack the script."""
-    if (root / OPERATOR / "values.yaml").exists():
+    if Layout(root).has_pods:
         return "run:\n  kvnode kubernetes push"
     if not has_own_servers(members_of(roster)):
         return "copy them, unless the nodes run from these folders."
@@ -74,12 +75,12 @@ def _prepare_push(root: Path, roster: Roster) -> str:
 def _write_hold(root: Path, roster: Roster, version: int | None) -> list[Path]:
     """Set or remove the hold in the members' config files, and return those. Another cluster's files are skipped."""
     files, changed = [], {}
-    for file in filter(Path.exists, (root / folder_name(member.id) / "kvnode.toml" for member in members_of(roster))):
+    for file in filter(Path.exists, (Layout(root).node(member.id).config for member in members_of(roster))):
         try:
             config, document = load({}, {}, file), tomlkit.parse(decode_file(file.read_bytes()))
         except (ConfigError, OSError, ValueError) as error:
             raise Refusal(f"cannot update {file}: {error}") from None
-        if roster.cluster_id in ("", config.join or cluster_id(config.member_ids, config.cluster_name)):
+        if roster.cluster_id in ("", id_of(config)):
             files.append(file)
             if document.pop(HOLD, None) != version:
                 changed[file] = (("" if version is None else f"{HOLD} = {version}\n") + document.as_string()).encode()

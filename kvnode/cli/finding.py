@@ -36,7 +36,7 @@ def sourced_root() -> Path | None:
     """Return the directory of `kvnode init` whose env.sh this shell has sourced."""
     if not (ca_file := os.environ.get(CA_VARIABLE)):
         return None
-    from kvnode.admin.members.folders import find_root
+    from kvnode.admin.installation.layout import find_root
 
     return find_root(None, ca_file)
 

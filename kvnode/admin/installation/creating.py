@@ -1,4 +1,4 @@
-"""The contents of the folders that `kvnode init` writes, and the commands that it prints."""
+"""Writes the folders of `kvnode init`, with the settings, certificates and passwords of a new cluster."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ from kvnode.access.certificates import create_ca, issue
 from kvnode.access.users import hash_password
 from kvnode.admin.errors import Refusal
 from kvnode.admin.installation import push_script
-from kvnode.admin.installation.issuing import CA_CERT, CA_KEY, member_hosts
+from kvnode.admin.installation.issuing import member_hosts
+from kvnode.admin.installation.layout import Folder, Layout
 from kvnode.admin.installation.secret_files import refuse_existing, write_files
 from kvnode.config.config import Config, load, load_members
 from kvnode.config.members import (
@@ -34,9 +35,7 @@ from kvnode.log.identity import NAME as IDENTITY
 from kvnode.log.identity import cluster_id, decode_identity
 from kvnode.log.record import BadRecord
 
-OPERATOR: Final = "operator"
 SENTINEL_PORT_OFFSET: Final = 20_000
-_METRICS_PASSWORD: Final = "metrics.password"
 
 _CONFIG: Final = """\
 # Start this node with: kvnode start --config kvnode.toml
@@ -85,6 +84,14 @@ export KVCLIENT_TLS_KEY_FILE="$kvnode_folder/backup.key"
 unset kvnode_folder KVCLIENT_PASSWORD KVNODE_CLUSTER
 """
 
+_CHART_VALUES: Final = """\
+# Pass this file to every `helm upgrade`. `helm show values` lists the other values.
+namespace: {namespace}
+image: {image}
+memory: 3Gi # For 1 GiB of data; see docs/operate/SIZING.md.
+storage: 11Gi # For the same data. It cannot change after the installation.
+"""
+
 
 def configure(
     cluster: str, data: str, listen: str, cluster_name: str, http: str = "", sentinel_port_offset: int | None = None
@@ -128,38 +135,41 @@ def _http_addresses(first: str, members: Sequence[Member]) -> dict[str, str]:
 def write_folders(
     out: Path, configs: Sequence[Config], hosts: Sequence[str], days: int, ca_days: int, entry: str = ""
 ) -> None:
-    """`entry` is the tools' only address if the members run on a platform, which needs no push.sh."""
-    ca = create_ca(configs[0].cluster_name, ca_days)
+    """Write all folders, or none. Raises Failure.
+
+    `entry` is the tools' only address if the members run on a platform, which needs no push.sh."""
+    layout, ca = Layout(out), create_ca(configs[0].cluster_name, ca_days)
+    operator, backup = layout.operator, issue(ca, backup=True, days=days)
+    nodes = entry or ",".join(each.me.client_address for each in configs)
+    files = {
+        operator.ca_key: ca.key_pem,
+        operator.backup_cert: backup.cert_pem,
+        operator.backup_key: backup.key_pem,
+        operator.environment: _environment(operator.path, nodes),
+    }
     password = secrets.token_hex(32).encode()
     users = f"user default off\nuser admin on #{hash_password(password)} ~* &* +@all\n"
-    for_scraping = {}
     if configs[0].http:
         metrics_password = secrets.token_hex(32).encode()
         users += f"user metrics on #{hash_password(metrics_password)} +info\n"
-        for_scraping[_METRICS_PASSWORD] = metrics_password + b"\n"
-    shared = {CA_CERT: ca.cert_pem, "admin.password": password + b"\n", "users.acl": users.encode()}
-    backup = issue(ca, backup=True, days=days)
-    folders = {
-        out / OPERATOR: {
-            CA_KEY: ca.key_pem,
-            "backup.crt": backup.cert_pem,
-            "backup.key": backup.key_pem,
-            "env.sh": _environment(out / OPERATOR, entry or ",".join(each.me.client_address for each in configs)),
-            **for_scraping,
-        }
-    }
+        files[operator.metrics_password] = metrics_password + b"\n"
+    folders: list[Folder] = [operator]
     for config in configs:
+        folders.append(folder := layout.node(config.id))
         node = issue(ca, member=config.id, hosts=member_hosts([config.me.host, config.me.peer_host, *hosts]), days=days)
-        folders[out / folder_name(config.id)] = {
-            "kvnode.toml": _config_file(config),
-            "node.crt": node.cert_pem,
-            "node.key": node.key_pem,
-        }
-    refuse_existing(folders)
+        files |= {folder.config: _config_file(config), folder.cert: node.cert_pem, folder.key: node.key_pem}
+    for each in folders:
+        files |= {each.ca_cert: ca.cert_pem, each.password: password + b"\n", each.users: users.encode()}
+    refuse_existing([each.path for each in folders])
     for config in configs:
         _refuse_used_directory(config)
-    contents = {folder / name: data for folder, files in folders.items() for name, data in (files | shared).items()}
-    write_files(contents | ({} if entry else push_script.missing_files(out, configs[0].data)))
+    write_files(files | ({} if entry else push_script.missing_files(out, configs[0].data)))
+
+
+def write_chart_values(out: Path, namespace: str, image: str) -> None:
+    """Add the values for the Helm chart, which mark the folders as those of pods."""
+    values = _CHART_VALUES.format(namespace=json.dumps(namespace), image=json.dumps(image))
+    write_files({Layout(out).operator.chart_values: values.encode()})
 
 
 def _refuse_used_directory(config: Config) -> None:
@@ -176,11 +186,6 @@ def _refuse_used_directory(config: Config) -> None:
             f"{directory} has the data of an earlier cluster. Nothing was written. Choose another --data, or keep that "
             "cluster and change its credentials with `kvnode cert` and `kvnode user`"
         )
-
-
-def folder_name(id: str) -> str:
-    """Safety: The prefix keeps a member named `operator` from getting the folder with the CA's key."""
-    return f"node-{id}"
 
 
 def _config_file(config: Config) -> bytes:
@@ -206,77 +211,3 @@ def _toml(text: str) -> str:
 
 def _environment(folder: Path, nodes: str) -> bytes:
     return os.fsencode(_ENVIRONMENT.format(folder=shlex.quote(str(folder.absolute())), nodes=shlex.quote(nodes)))
-
-
-def next_steps(out: Path, configs: Sequence[Config]) -> bytes:
-    """Return the text to print. It is bytes, because a path need not be valid UTF-8."""
-    members = [config.me for config in configs]
-    lines = [f"Wrote a folder for each node and one for the operator to {out}.", ""]
-    if not configs[0].sentinel_port_offset:
-        lines += ["The nodes have no Sentinel port. To open one, set sentinel_port_offset in each kvnode.toml.", ""]
-    lines += [
-        start_commands(out, members, push_command(out) if has_own_servers(members) else ""),
-        "",
-        "Check the cluster and connect as the user admin:",
-        f"  . {shell_path(out / OPERATOR / 'env.sh')}",
-        "  kvnode status --wait 60",
-        "  kvclient shell",
-        "",
-        *_http_steps(out, configs[0]),
-        "To survive the loss of all machines, run `kvnode archive` as docs/operate/BACKUP.md describes.",
-        f"Keep {out / OPERATOR} private and back it up. You need its {CA_KEY} to renew the certificates.",
-    ]
-    return os.fsencode("\n".join(lines))
-
-
-def has_own_servers(members: Sequence[Member]) -> bool:
-    """push.sh and the unit set up one member per server."""
-    return len({machine_of(member.host) for member in members} - {"localhost"}) == len(members)
-
-
-def push_command(root: Path, ids: Sequence[str] = ()) -> str:
-    """A script that the operator wrote must run in its own directory."""
-    command = " ".join(["sh", push_script.SCRIPT, *ids])
-    return command if root == Path() else f"(cd {shell_path(root)} && {command})"
-
-
-def start_commands(root: Path, members: Sequence[Member], push: str) -> str:
-    """Say how to start the members: with the command `push` and systemd if it is given, and by hand."""
-    ids, lines = ", ".join(member.id for member in members), []
-    if push:
-        lines += [f"Install kvnode in /opt/kvnode for {ids}. Then copy the files and start the service:", f"  {push}"]
-        lines += [f"  ssh root@{member.host} systemctl enable --now kvnode" for member in members]
-    remote = [member for member in members if not is_loopback(member.host)]
-    if remote:
-        lines.append(f"{'Or, without systemd, copy' if push else 'Copy'} each folder to its machine:")
-        lines += [f"  {_copy_command(root / folder_name(member.id), member.host)}" for member in remote]
-    lines.append(f"Then start {ids} there:" if remote else f"Start {ids}, with a terminal for each node:")
-    for member in members:
-        file = f"{folder_name(member.id)}/kvnode.toml"
-        lines.append(f"  kvnode start --config {f'~/{file}' if member in remote else shell_path(root / file)}")
-    return "\n".join(lines)
-
-
-def _copy_command(folder: Path, host: str) -> str:
-    destination = shlex.quote(f"[{host}]:" if ":" in host else f"{host}:")
-    return f"scp -rp {shell_path(folder)} {destination}"
-
-
-def _http_steps(out: Path, config: Config) -> list[str]:
-    if not config.http:
-        return []
-    host, port = parse_address(config.http)
-    address = Address(config.me.host if host in ("0.0.0.0", "::") else host, port)
-    where = f" on the machine of {config.id}" if is_loopback(host) and not is_loopback(config.me.host) else ""
-    ca, password = (shell_path(out / OPERATOR / name) for name in (CA_CERT, _METRICS_PASSWORD))
-    url = shlex.quote(f"https://{address}/metrics")
-    return [
-        f"The user metrics may only read the metrics, the status and the live page. Try it{where}:",
-        f"  sed 's/^/user = metrics:/' {password} | curl --config - --cacert {ca} {url}",  # ps shows no password.
-        "",
-    ]
-
-
-def shell_path(path: Path) -> str:
-    """Without `./`, scp would take a leading dash for an option, and a colon for the end of a hostname."""
-    return shlex.quote(str(path) if path.is_absolute() else f"./{path}")

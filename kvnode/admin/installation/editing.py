@@ -14,7 +14,9 @@ import tomlkit
 
 from kvclient.identity import IDENTITY_VARIABLE
 from kvclient.nodes import clean
-from kvnode.admin.installation.creating import folder_name, member_text
+from kvnode.admin.installation.creating import member_text
+from kvnode.admin.installation.layout import folder_name
+from kvnode.admin.installation.lineage import PIN
 from kvnode.config.members import Member, parse_members
 
 SUSPENDED = "# While it is down and being replaced: "
@@ -64,13 +66,18 @@ def with_nodes(text: str, current: Sequence[str], former: Collection[str]) -> st
 def with_identity(text: str, identity: str) -> str:
     """Pin the cluster identity in env.sh."""
     line = f"export {IDENTITY_VARIABLE}={shlex.quote(identity)}"
-    found = re.search(rf"(?m)^(?:export )?{IDENTITY_VARIABLE}=(\S*)", text)
+    found = PIN.search(text)
     if found is None:
         return f"{text.rstrip()}\n{line}\n"
     # Safety: A shell without the pin may have reached a second cluster, which must not become the pinned one.
-    if clean(found[1]).lower() not in ("", identity):
-        raise ValueError(f"it pins the cluster identity {found[1]}")
+    if clean(found[2]).lower() not in ("", identity):
+        raise ValueError(f"it pins the cluster identity {found[2]}")
     return text[: found.start()] + line + text[found.end() :]
+
+
+def without_identity(text: str) -> str:
+    """Clear the pinned cluster identity in env.sh."""
+    return PIN.sub(r"\1", text)
 
 
 def _word(text: str) -> str:

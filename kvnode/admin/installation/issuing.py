@@ -12,12 +12,11 @@ from typing import Final
 from kvnode.access import certificates
 from kvnode.access.certificates import CertificateError, Credential, Summary, summarize
 from kvnode.admin.errors import Refusal
+from kvnode.admin.installation.layout import CA_CERT, CA_KEY
 from kvnode.admin.installation.secret_files import write_files
 from kvnode.config.members import is_ipv6, parse_host, why_invalid_id
 from kvnode.config.parsing import MIB, clean, decode_file
 
-CA_CERT: Final = "ca.crt"
-CA_KEY: Final = "ca.key"
 _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 _HOST_CHARS_MAX: Final = 253
 _FILE_BYTES_MAX: Final = MIB

@@ -10,12 +10,10 @@ from typing import Final
 
 from kvclient.identity import IDENTITY_VARIABLE
 from kvclient.nodes import clean
-from kvnode.admin.installation.creating import OPERATOR, folder_name
-from kvnode.config.config import Config, load
+from kvnode.admin.installation.layout import Layout
+from kvnode.config.config import Config
 from kvnode.log.identity import cluster_id
 
-RESTORE_FILE: Final = "cluster.restore"
-CONFIG: Final = "kvnode.toml"
 PIN: Final = re.compile(rf"(?m)^((?:export )?{IDENTITY_VARIABLE}=)(\S*)")
 
 
@@ -39,32 +37,26 @@ class Lineage:
         return known is not None and (not known or identity in ("", known))
 
 
-class Installation:
-    """The folders of `kvnode init`, as they are when this is created. That raises ConfigError or OSError."""
+class Installation(Layout):
+    """The folders of `kvnode init`, with the members and clusters that they describe when this is created.
+
+    Creating it raises ConfigError or OSError."""
 
     def __init__(self, root: Path) -> None:
-        self.root = root
-        self.environment, self.restore_file = root / OPERATOR / "env.sh", root / OPERATOR / RESTORE_FILE
-        found = {file: load({}, {}, file) for file in sorted(root.glob(f"{folder_name('*')}/{CONFIG}"))}
-        self.configs = {each.id: each for file, each in found.items() if file == self.config_file(each.id)}
-        self.pin = _pin_in(self.environment)
-        current = set(map(id_of, self.configs.values()))
-        earlier = self._ids_in(f"*/{CONFIG}.before-*")
+        super().__init__(root)
+        found = {folder.path: folder.load() for folder in self.nodes()}
+        self.configs = {each.id: each for path, each in found.items() if path == self.node(each.id).path}
+        self.pin = _pin_in(self.operator.environment)
+        current, earlier = set(map(id_of, self.configs.values())), set(map(id_of, self.earlier_configs()))
         self.lineage = Lineage(dict.fromkeys(current, self.pin) | dict.fromkeys(earlier, ""), current)
-
-    def config_file(self, id: str) -> Path:
-        return self.root / folder_name(id) / CONFIG
 
     def pins(self) -> set[str]:
         """Return the identities that env.sh has pinned, now and before each restore."""
-        return {_pin_in(file) for file in self.environment.parent.glob(f"{self.environment.name}*")} - {""}
+        return {_pin_in(file) for file in self.operator.path.glob(f"{self.operator.environment.name}*")} - {""}
 
     def undone_ids(self) -> set[str]:
         """Return the id of the last restored cluster that --undo has taken out of the folders, if there is one."""
-        return self._ids_in(f"*/{CONFIG}.undone") - self.lineage.identities.keys()
-
-    def _ids_in(self, pattern: str) -> set[str]:
-        return {id_of(load({}, {}, file)) for file in self.root.glob(pattern)}
+        return set(map(id_of, self.undone_configs())) - self.lineage.identities.keys()
 
 
 def _pin_in(file: Path) -> str:
@@ -73,4 +65,5 @@ def _pin_in(file: Path) -> str:
 
 
 def id_of(config: Config) -> str:
+    """Return the id of the cluster that a member's settings name."""
     return config.join or cluster_id(config.member_ids, config.cluster_name)

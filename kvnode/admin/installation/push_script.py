@@ -11,13 +11,10 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
+from kvnode.admin.installation.layout import PUSH_SCRIPT, UNIT, Layout, NodeFolder
 from kvnode.admin.installation.secret_files import write_files
-from kvnode.config.config import load
 from kvnode.config.members import ConfigError
 from kvnode.config.parsing import decode_file
-
-SCRIPT: Final = "push.sh"
-UNIT: Final = "kvnode.service"
 
 _COPY_USERS: Final = 'for folder in node-*; do cp operator/users.acl "$folder"; done'
 _COPY_FOLDER: Final = r"rsync -ac --chown=kvnode:kvnode (node-\S+)/ root@(\S+):/etc/kvnode"
@@ -28,22 +25,23 @@ _RELEASED: Final = "7741349494a63a010d8c014acf9ac13e6ce02663d1370e0eac37f339280a
 
 def missing_files(root: Path, data: Path) -> dict[Path, bytes]:
     """Return the script and the unit, unless they exist. `data` is any member's data directory."""
-    unit = _template(UNIT)
+    layout, unit = Layout(root), _template(UNIT)
     if data.is_absolute() and not data.is_relative_to("/var/lib/kvnode"):
         parent = data.parent if data.parent.name else data
         unit = unit.replace(b"\nUMask=", b'\nReadWritePaths="%s"\nUMask=' % os.fsencode(parent))
-    wanted = {root / SCRIPT: _template(SCRIPT), root / UNIT: unit}
+    wanted = {layout.push_script: _template(PUSH_SCRIPT), layout.unit: unit}
     return {path: text for path, text in wanted.items() if not os.path.lexists(path)}
 
 
 def install(root: Path) -> list[Path]:
     """Give the folders of an earlier release the script, unless the operator has a custom one. Return the new files."""
-    script = root / SCRIPT
-    if (root / "operator/values.yaml").exists():  # Kubernetes gets its files from a Secret.
+    layout = Layout(root)
+    script = layout.push_script
+    if layout.has_pods:  # Kubernetes gets its files from a Secret.
         return []
     if script.exists() and not (_is_released(script) or _is_from_old_manual(script)):
         return []
-    new = missing_files(root, _data_directory(root)) | {script: _template(SCRIPT)}
+    new = missing_files(root, _data_directory(root)) | {script: _template(PUSH_SCRIPT)}
     write_files(new, replace=[script])
     return list(new)
 
@@ -74,12 +72,12 @@ def _is_from_old_manual(script: Path) -> bool:
 
 
 def _is_own_host(folder: Path, host: str) -> bool:
-    return not folder.exists() or load({}, {}, folder / "kvnode.toml").me.host == host
+    return not folder.exists() or NodeFolder(folder).load().me.host == host
 
 
 def _data_directory(root: Path) -> Path:
     """`load` would expand ~ for the user on this machine."""
-    for file in sorted(root.glob("node-*/kvnode.toml")):
+    for folder in Layout(root).nodes():
         with suppress(OSError, ValueError):
-            return Path(str(tomllib.loads(decode_file(file.read_bytes())).get("data", "")))
+            return Path(str(tomllib.loads(decode_file(folder.config.read_bytes())).get("data", "")))
     return Path()

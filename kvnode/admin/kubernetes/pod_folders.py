@@ -5,7 +5,6 @@ A member's hostname says which pod runs it. Its id is the pod's name, with a suf
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
@@ -15,30 +14,14 @@ from typing import Final
 
 from kvnode.access.rules import as_utf8
 from kvnode.admin.errors import Refusal
-from kvnode.admin.installation.creating import OPERATOR, configure, folder_name, write_folders
-from kvnode.admin.installation.issuing import CA_CERT
-from kvnode.admin.installation.secret_files import write_files
+from kvnode.admin.installation.creating import configure, write_chart_values, write_folders
+from kvnode.admin.installation.layout import Layout
 from kvnode.admin.security.acl_file import AclFile
-from kvnode.config.config import Config, load
+from kvnode.config.config import Config
 from kvnode.config.members import Member, parse_member
 from kvnode.runtime.tls.contexts import TlsError, load_tls
 
-VALUES: Final = Path(OPERATOR, "values.yaml")
-_ARCHIVER_OWN: Final = "archive.env", "archive.password"
-ARCHIVER_FILES: Final = (*_ARCHIVER_OWN, CA_CERT)
-"""Safety: These grant no access once the user `archive` is removed. backup.key would still open the peer port."""
-_CLIENT_CERTIFICATE: Final = "archiver/client.crt", "archiver/client.key"
-_BACKUP_CERTIFICATE: Final = "backup.crt", "backup.key"
-_CONFIG: Final = "kvnode.toml"
-_USERS: Final = "users.acl"
 _NAMESPACE: Final = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
-_VALUES: Final = """\
-# Pass this file to every `helm upgrade`. `helm show values` lists the other values.
-namespace: {namespace}
-image: {image}
-memory: 3Gi # For 1 GiB of data; see docs/operate/SIZING.md.
-storage: 11Gi # For the same data. It cannot change after the installation.
-"""
 
 
 def pod_name(number: int) -> str:
@@ -67,7 +50,7 @@ def create(out: Path, namespace: str, image: str, replicas: int, hosts: Sequence
     # A later member inherits the hosts that all certificates share, so the pods' other names are wildcards.
     shared = ["kvnode", *(f"{name}.{domain}" for name in ("kvnode", "*.members") for domain in domains)]
     write_folders(out, configs, [*shared, *hosts], days, ca_days, entry="localhost:3000")
-    write_files({out / VALUES: _VALUES.format(namespace=json.dumps(namespace), image=json.dumps(image)).encode()})
+    write_chart_values(out, namespace, image)
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +59,7 @@ class PodFolders:
 
     `configs` has the settings of each pod that has a folder, by the pod's number."""
 
-    root: Path
+    layout: Layout
     namespace: str
     cluster_name: str
     configs: dict[int, Config]
@@ -85,45 +68,51 @@ class PodFolders:
     def read(cls, root: Path) -> PodFolders:
         """Raises ConfigError or Refusal."""
         configs: dict[int, Config] = {}
-        for folder in sorted(root.glob(f"{folder_name('*')}/")):
-            config = load({}, {}, folder / _CONFIG)
+        layout = Layout(root)
+        for folder in layout.node_directories():
+            config = folder.load()
             _, number = place_of(config.me)
-            if number in configs or folder.name != folder_name(config.id):
-                raise Refusal(f"{folder} is a second or misnamed folder for the pod {pod_name(number)}")
+            if number in configs or folder.path != layout.node(config.id).path:
+                raise Refusal(f"{folder.path} is a second or misnamed folder for the pod {pod_name(number)}")
             configs[number] = config
         clusters = {(place_of(config.me)[0], config.cluster_name) for config in configs.values()}
         if len(clusters) != 1:
             raise Refusal(f"{root} does not have the folders of one cluster; source its env.sh, or pass --folders")
-        return cls(root, *clusters.pop(), configs)
+        return cls(layout, *clusters.pop(), configs)
 
     @property
     def replicas(self) -> int:
         return max(self.configs) + 1
 
-    def knows(self, id: str) -> bool:
-        """Whether the id has a folder, or had one before it was removed."""
-        pattern = rf"(removed-)?{re.escape(folder_name(id))}(\..*)?"
-        return any(re.fullmatch(pattern, path.name) for path in self.root.iterdir())
-
     def earlier_names(self) -> set[str]:
         """Return the cluster's names from before its restores."""
-        return {load({}, {}, file).cluster_name for file in self.root.glob(f"*/{_CONFIG}.before-*")}
+        return {config.cluster_name for config in self.layout.earlier_configs()}
 
     def member_for(self, number: int, removed: Collection[str]) -> Member:
         """Return the pod's member. A new one has an unused id, so it gets its own certificate and data directory."""
         if number in self.configs:
             return self.configs[number].me
         ids = chain([pod_name(number)], (f"{pod_name(number)}-v{version}" for version in count(2)))
-        return _member(next(id for id in ids if id not in removed and not self.knows(id)), self.namespace, number)
+        return _member(
+            next(id for id in ids if id not in removed and not self.layout.knows(id)), self.namespace, number
+        )
+
+    def archiver_needs(self) -> list[Path]:
+        """Return the files without which the archiver cannot run.
+
+        Safety: These grant no access once the user `archive` is removed. backup.key would still open the peer port."""
+        operator = self.layout.operator
+        return [operator.archive_environment, operator.archive_password, operator.ca_cert]
 
     def archiver_data(self, *, keeps_backup_key: bool) -> dict[str, bytes]:
         """Return those of the archiver's files that exist, or none if the cluster has no archiver. Raises Refusal."""
-        folder = self.root / OPERATOR
-        if not any((folder / name).exists() for name in _ARCHIVER_OWN):
+        operator = self.layout.operator
+        if not operator.archive_environment.exists() and not operator.archive_password.exists():
             return {}
-        names = *ARCHIVER_FILES, *_CLIENT_CERTIFICATE, *(_BACKUP_CERTIFICATE if keeps_backup_key else ())
+        paths = [*self.archiver_needs(), operator.archiver_cert, operator.archiver_key]
+        paths += [operator.backup_cert, operator.backup_key] if keeps_backup_key else []
         try:
-            return {Path(name).name: (folder / name).read_bytes() for name in names if (folder / name).exists()}
+            return {path.name: path.read_bytes() for path in paths if path.exists()}
         except OSError as error:
             raise Refusal(f"cannot read {error.filename}: {error.strerror}") from None
 
@@ -131,22 +120,23 @@ class PodFolders:
         """Return the files for the pods. Raises Refusal if a node could not use them.
 
         Safety: The CA's key and the local users' passwords stay out of Kubernetes."""
-        paths = {name: self.root / OPERATOR / name for name in (CA_CERT, _USERS)}
+        ca_cert, users = self.layout.operator.ca_cert, self.layout.operator.users
+        paths = {path.name: path for path in (ca_cert, users)}
         for number, config in self.configs.items():
-            for name in (_CONFIG, "node.crt", "node.key"):
-                paths[pod_name(number) + Path(name).suffix] = self.root / folder_name(config.id) / name
+            folder = self.layout.node(config.id)
+            paths |= {pod_name(number) + path.suffix: path for path in (folder.config, folder.cert, folder.key)}
         try:
             data = {key: path.read_bytes() for key, path in paths.items()}
             for config in self.configs.values():
-                load_tls(replace(config, tls_ca_file=str(paths[CA_CERT])))
+                load_tls(replace(config, tls_ca_file=str(ca_cert)))
         except OSError as error:
             raise Refusal(f"cannot read {error.filename}: {error.strerror}") from None
         except TlsError as error:
             raise Refusal(str(error)) from None
-        if not AclFile(paths[_USERS]).users:
-            raise Refusal(f"{paths[_USERS]} has no users")
-        if re.search(rb"""\s["']?[<>]\S""", as_utf8(data[_USERS])):
-            raise Refusal(f"{paths[_USERS]} has a password in plain text; write # and its SHA-256 hash instead")
-        if b"PRIVATE KEY" in data[CA_CERT]:
-            raise Refusal(f"{paths[CA_CERT]} contains a private key; keep only certificates in it")
+        if not AclFile(users).users:
+            raise Refusal(f"{users} has no users")
+        if re.search(rb"""\s["']?[<>]\S""", as_utf8(data[users.name])):
+            raise Refusal(f"{users} has a password in plain text; write # and its SHA-256 hash instead")
+        if b"PRIVATE KEY" in data[ca_cert.name]:
+            raise Refusal(f"{ca_cert} contains a private key; keep only certificates in it")
         return data | {"replicas": str(self.replicas).encode()}

@@ -12,10 +12,9 @@ from typing import Any, Final
 
 from kvnode.admin.cluster.retrying import Retrier
 from kvnode.admin.errors import Failure, Refusal
-from kvnode.admin.installation.creating import OPERATOR
-from kvnode.admin.installation.issuing import CA_CERT
+from kvnode.admin.installation.layout import BACKUP_KEY, CA_CERT
 from kvnode.admin.kubernetes.kubectl import Kubectl
-from kvnode.admin.kubernetes.pod_folders import ARCHIVER_FILES, PodFolders, place_of, pod_name
+from kvnode.admin.kubernetes.pod_folders import PodFolders, place_of, pod_name
 from kvnode.admin.restore import restore_file
 from kvnode.admin.system import REAL_SYSTEM
 from kvnode.config.parsing import decode_file
@@ -36,11 +35,11 @@ class Pods:
     def __init__(self, root: Path, say: Callable[[str], None]) -> None:
         """Raises Refusal unless the folders are valid and belong to the Secret in kubectl's current context."""
         self._folders, self._say = PodFolders.read(root), say
-        self._restore_file = root / OPERATOR / restore_file.NAME
+        self._restore_file = self._folders.layout.operator.restore_file
         self._wanted = self._folders.secret_data()
         self._kubectl = Kubectl(self._folders.namespace)
         # The image of 0.5.0 does not start without backup.key, so a Secret that has it keeps it.
-        has_backup_key = "backup.key" in self._kubectl.get("secret", ARCHIVER).get("data", {})
+        has_backup_key = BACKUP_KEY in self._kubectl.get("secret", ARCHIVER).get("data", {})
         self._archiver_files = self._folders.archiver_data(keeps_backup_key=has_backup_key)
         self._retrier = Retrier(REAL_SYSTEM, pause_s=POLL_S)
         secret = self._kubectl.get("secret", NAME)
@@ -55,7 +54,7 @@ class Pods:
                 "another cluster; check kubectl's context"
             )
         for id in _settings(self._found):
-            if not self._folders.knows(id):
+            if not self._folders.layout.knows(id):
                 raise Refusal(f"{root} is outdated, because it has no folder for the member {id}")
 
     def require_chart(self) -> None:
@@ -114,7 +113,7 @@ class Pods:
             raise Refusal(f"the folders are not prepared for this; first run `{resume}{' --undo' * undo}`")
         # Safety: An outdated copy of the folders must not replace a later restore and its writes.
         if later := self._names - {new.name, self._folders.cluster_name, *self._folders.earlier_names()}:
-            raise Refusal(f"{self._folders.root} is outdated, because the pods run the cluster {min(later)}")
+            raise Refusal(f"{self._folders.layout.root} is outdated, because the pods run the cluster {min(later)}")
         if undo and new.name in self._names and HOLD not in self._found:
             raise Refusal(f"the restored cluster has started, so it is too late; return to it with `{resume}`")
         return new
@@ -133,9 +132,10 @@ class Pods:
 
     def _push_archiver(self) -> None:
         """The archiver reads its files only at its start. An annotation restarts it once for each version of them."""
-        if missing := [name for name in ARCHIVER_FILES if name not in self._archiver_files]:
+        if missing := [path for path in self._folders.archiver_needs() if path.name not in self._archiver_files]:
             if self._archiver_files:
-                self._say(f"The archiver's files were not pushed, because {OPERATOR}/{missing[0]} is missing.")
+                name = missing[0].relative_to(self._folders.layout.root)
+                self._say(f"The archiver's files were not pushed, because {name} is missing.")
             return
         version = self._kubectl.get("secret", ARCHIVER).get("metadata", {}).get("resourceVersion", "")
         version = self._kubectl.write_secret(ARCHIVER, self._archiver_files, version)
@@ -145,7 +145,7 @@ class Pods:
             self._say("Pushed the archiver's files. It restarts if they have changed.")
         else:
             self._say("Pushed the archiver's files. To start it, set the value archive.replicas to 1.")
-        if "backup.key" in self._archiver_files:
+        if BACKUP_KEY in self._archiver_files:
             self._say(
                 "The archiver still has backup.key, which cannot be revoked. Once its image is newer than 0.5.0, run "
                 f"`kubectl -n {self._folders.namespace} delete secret {ARCHIVER}`, and push again. If the nodes "

@@ -19,42 +19,19 @@ from kvclient.identity import IDENTITY_VARIABLE
 from kvnode.admin.cluster.survey import members_of
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.installation import editing, push_script
-from kvnode.admin.installation.creating import (
-    OPERATOR,
-    folder_name,
-    has_own_servers,
-    member_text,
-    push_command,
-    shell_path,
-    start_commands,
-)
+from kvnode.admin.installation.creating import member_text
+from kvnode.admin.installation.instructions import has_own_servers, push_command, shell_path, start_commands
 from kvnode.admin.installation.issuing import member_hosts, read_summaries, write_certificate
+from kvnode.admin.installation.layout import CONFIG, NODE_CERT, NODE_KEY, USERS, Layout, NodeFolder, folder_name
+from kvnode.admin.installation.lineage import id_of
 from kvnode.admin.installation.secret_files import write_files
 from kvnode.admin.reporter import Reporter
 from kvnode.config.config import Config, load
 from kvnode.config.members import Address, ConfigError, Member, is_loopback, parse_address
 from kvnode.config.memory import auto_maxmemory, machine_of
 from kvnode.config.parsing import MIB, decode_file
-from kvnode.log.identity import cluster_id
 
-_CONFIG = "kvnode.toml"
-_USERS = "users.acl"
-_PASSWORD = "admin.password"
 _WILDCARDS = "0.0.0.0", "::"
-
-
-def find_root(given: Path | None, ca_file: str | os.PathLike[str] | None) -> Path | None:
-    """Return the directory that `kvnode init` wrote. Both env.sh and a node's config name a CA file inside it."""
-    if given is not None:
-        if not (given / OPERATOR).is_dir():
-            raise Refusal(f"--folders: {given} has no folder `{OPERATOR}`; give the directory that `kvnode init` wrote")
-        return given
-    if ca_file is None:
-        return None
-    root = Path(ca_file).expanduser().parent.resolve().parent
-    if not os.path.lexists(root / OPERATOR / "env.sh"):
-        return None
-    return root.relative_to(Path.cwd()) if root.is_relative_to(Path.cwd()) else root
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,8 +46,12 @@ class Folders:
     hosts: Sequence[str]
     days: int
 
+    @property
+    def _layout(self) -> Layout:
+        return Layout(self.root)
+
     def has(self, id: str) -> bool:
-        return (self._folder(id) / _CONFIG).exists()
+        return self._folder(id).config.exists()
 
     def prepare(
         self, roster: Roster, new: Member, members: Sequence[Member], gone: str, needing_join: Sequence[str] = ()
@@ -87,27 +68,27 @@ class Folders:
             )
         earlier = configs.get(new.id)
         if self.has(new.id) and (earlier is None or earlier.join != roster.cluster_id):
-            raise Refusal(f"{folder} is invalid or belongs to another cluster; move it away, or choose another id")
+            raise Refusal(f"{folder.path} is invalid or belongs to another cluster; move it away, or choose another id")
         member_hosts([new.host, new.peer_host, *self.hosts])  # It refuses a host before anything is written.
         staying = [config for config in own if config.id != gone] or own
         _check_ports(staying[0], new, members)
         users = self._current_users(own)
         if earlier is None:
             write_files(self._new_files(staying, new, members, roster.cluster_id))
-            self.say(f"Wrote {folder}, with the settings of {staying[0].id}.")
+            self.say(f"Wrote {folder.path}, with the settings of {staying[0].id}.")
         self._issue(own, new)
         if users is not None:
-            write_files({folder / _USERS: users}, replace=[folder / _USERS])
+            write_files({folder.users: users}, replace=[folder.users])
         changed = push_script.install(self.root)
         changed += self._stop_pushing(gone, editing.SUSPENDED) if gone else []
         if earlier is not None:
             changed += self._correct(earlier, new, members, staying)
         push = partial(editing.with_push, new=new, others=[config.me for config in staying])
-        changed += self._edit_script(push, f"make it copy {folder.name} to {new.host}")
+        changed += self._edit_script(push, f"make it copy {folder.path.name} to {new.host}")
         joining = [config.id for config in staying if config.id in {*needing_join} & {each.id for each in members}]
         for id in joining:
             join = partial(editing.with_settings, values={"join": roster.cluster_id})
-            changed += self._edit(self._folder(id) / _CONFIG, join, f'set join = "{roster.cluster_id}"')
+            changed += self._edit(self._folder(id).config, join, f'set join = "{roster.cluster_id}"')
         if dead := [config for config in own if config not in staying]:
             changed += self._set_nodes([config.me for config in staying], [config.me for config in dead])
         self._report(changed)
@@ -132,7 +113,7 @@ class Folders:
         if identity := roster.cluster_identity:
             pin = partial(editing.with_identity, identity=identity)
             advice = f"if this is the right cluster, set {IDENTITY_VARIABLE}={identity}"
-            changed += self._edit(self.root / OPERATOR / "env.sh", pin, advice)
+            changed += self._edit(self._layout.operator.environment, pin, advice)
         for config in own:
             resume = partial(editing.with_push_resumed, id=config.id, is_down=config.id in down)
             changed += self._edit_script(resume, f"if {config.id} returns, uncomment its line")
@@ -143,44 +124,45 @@ class Folders:
 
     def _rotation_steps(self, own: Sequence[Config], removed: str) -> str:
         """The machine may have the password even if the folder here has not, because push.sh deletes nothing."""
-        master = self.root / OPERATOR / _USERS
-        users, password = shell_path(master), shell_path(self.root / OPERATOR / _PASSWORD)
+        operator = self._layout.operator
+        master, name = operator.users, operator.password.name
+        users, password = shell_path(master), shell_path(operator.password)
         folders = [self._folder(config.id) for config in own]
-        copies = [f"cp {users} {shell_path(folder)}" for folder in folders]
+        copies = [f"cp {users} {shell_path(folder.path)}" for folder in folders]
         if push := self._push_command([config.me for config in own]):
             copies.append(f"{push}  # Or copy these folders in your own way.")
         elif not all(is_loopback(config.me.host) for config in own):
             copies.append("# Now copy these folders to their machines.")
         rotate = f"kvnode user rotate admin --acl-file {users}"
         first = [f"{rotate} --save-password {password}"]
-        first += [f"cp {password} {shell_path(folder)}" for folder in folders if (folder / _PASSWORD).exists()]
+        first += [f"cp {password} {shell_path(folder.path)}" for folder in folders if folder.password.exists()]
         files = self._users_files(own)
         if files and (master not in files or _read(master) != _read(files[0])):
             first.insert(0, f"cp {shell_path(files[0])} {users}  # This copy has the newest users.")
-        why = f"Any {_PASSWORD} in the folder or on the machine of {removed} still works until you rotate it:"
+        why = f"Any {name} in the folder or on the machine of {removed} still works until you rotate it:"
         then = "Once every client of the user admin has the new password, revoke the old one:"
         return "\n  ".join([why, *first, *copies]) + "\n" + "\n  ".join([then, f"{rotate} --finish", *copies])
 
     def _push_command(self, members: Sequence[Member], ids: Sequence[str] = ()) -> str:
         """Return "" unless push.sh serves these members."""
-        if not (script := self.root / push_script.SCRIPT).exists():
+        if not (script := self._layout.push_script).exists():
             return ""
         if push_script.finds_folders(text := os.fsdecode(_read(script))):
             return push_command(self.root, ids) if has_own_servers(members) else ""
         return push_command(self.root) if all(editing.is_pushed(text, id) for id in ids) else ""
 
-    def _folder(self, id: str) -> Path:
-        return self.root / folder_name(id)
+    def _folder(self, id: str) -> NodeFolder:
+        return self._layout.node(id)
 
     def _configs(self, id: str = "*") -> dict[str, Config]:
         configs = {}
-        for file in sorted(self.root.glob(f"{folder_name(id)}/{_CONFIG}")):
+        for folder in self._layout.nodes(id):
             try:
-                config = load({}, {}, file)
+                config = folder.load()
             except (ConfigError, OSError) as error:
-                self.reporter.warn(f"skipping {file.parent}: {error}")
+                self.reporter.warn(f"skipping {folder.path}: {error}")
             else:
-                if file.parent == self._folder(config.id):
+                if folder.path == self._folder(config.id).path:
                     configs[config.id] = config
         return configs
 
@@ -191,21 +173,21 @@ class Folders:
     ) -> dict[Path, bytes]:
         source, folder = self._folder(others[0].id), self._folder(new.id)
         try:
-            text = decode_file(_read(source / _CONFIG))
+            text = decode_file(_read(source.config))
             settings = _own_settings(others, new, str(tomllib.loads(text).get("data", ""))) | {"join": join}
             settings |= _same_memory_limit(others[0], new, members)
             text = editing.with_settings(editing.with_members(text, members), settings)
         except (ValueError, ConfigError) as error:
-            raise Refusal(f"cannot adapt {source / _CONFIG}: {error}; write its `cluster` as one string") from None
-        shared = [_PASSWORD, others[0].tls_ca_file, others[0].password_file, others[0].acl_file]
-        names = [Path(path).name for path in shared if (source / Path(path).name).is_file()]
-        files = {folder / name: _read(source / name) for name in names if not (folder / name).exists()}
-        return files | {folder / _CONFIG: _encode_like(source / _CONFIG, text)}
+            raise Refusal(f"cannot adapt {source.config}: {error}; write its `cluster` as one string") from None
+        shared = [source.password.name, others[0].tls_ca_file, others[0].password_file, others[0].acl_file]
+        names = [Path(path).name for path in shared if (source.path / Path(path).name).is_file()]
+        files = {folder.path / name: _read(source.path / name) for name in names if not (folder.path / name).exists()}
+        return files | {folder.config: _encode_like(source.config, text)}
 
     def _users_files(self, own: Sequence[Config]) -> list[Path]:
         """Return the ACL files, newest first. The operator's is the one to edit, but a node's may have been edited."""
-        master = self.root / OPERATOR / _USERS
-        files = [path for path in (master, *(self._folder(config.id) / _USERS for config in own)) if path.exists()]
+        master = self._layout.operator.users
+        files = [path for path in (master, *(self._folder(config.id).users for config in own)) if path.exists()]
         return sorted(files, key=lambda path: path.stat().st_mtime_ns, reverse=True)
 
     def _current_users(self, own: Sequence[Config]) -> bytes | None:
@@ -213,7 +195,7 @@ class Folders:
             return None
         newest = files[0]
         if len(set(map(_read, files))) > 1:
-            self.reporter.warn(f"the copies of {_USERS} differ, so the new node gets the newest, {newest}")
+            self.reporter.warn(f"the copies of {USERS} differ, so the new node gets the newest, {newest}")
         return _read(newest)
 
     def _issue(self, own: Sequence[Config], new: Member) -> None:
@@ -223,15 +205,16 @@ class Folders:
             return
         shared = set.intersection(*(_certified_hosts(self._folder(config.id)) for config in own))
         hosts += sorted(shared - {host.lower() for config in own for host in (config.me.host, config.me.peer_host)})
+        ca_folder = self._layout.operator.path
         try:
             write_certificate(
-                self.root / OPERATOR, folder, member=new.id, hosts=hosts, client=None, replace=True, days=self.days
+                ca_folder, folder.path, member=new.id, hosts=hosts, client=None, replace=True, days=self.days
             )
         except Refusal as error:
             options = " ".join(f"--host {host}" for host in dict.fromkeys(hosts))
             raise Refusal(
                 f"{error}. If the CA is elsewhere, run `kvnode cert issue --ca CA_FOLDER --member {new.id} {options} "
-                f"--out {shell_path(folder)} --replace`, and repeat this command"
+                f"--out {shell_path(folder.path)} --replace`, and repeat this command"
             ) from None
 
     # Existing files
@@ -245,7 +228,7 @@ class Folders:
         if earlier.me != new:
             changed += self._set_nodes([config.me for config in others], [earlier.me])
         return changed + self._edit(
-            self._folder(new.id) / _CONFIG,
+            self._folder(new.id).config,
             lambda text: editing.with_settings(editing.with_members(text, wanted), settings),
             f'set cluster = "{",".join(map(member_text, wanted))}"',
         )
@@ -253,7 +236,7 @@ class Folders:
     def _set_nodes(self, members: Sequence[Member], gone: Sequence[Member]) -> list[Path]:
         current = [member.client_address for member in members]
         nodes = partial(editing.with_nodes, current=current, former=[member.client_address for member in gone])
-        return self._edit(self.root / OPERATOR / "env.sh", nodes, f"set KVCLIENT_NODES={','.join(current)}")
+        return self._edit(self._layout.operator.environment, nodes, f"set KVCLIENT_NODES={','.join(current)}")
 
     def _stop_pushing(self, id: str, prefix: str = "# ") -> list[Path]:
         advice = f"make sure that it no longer copies {folder_name(id)}"
@@ -261,7 +244,7 @@ class Folders:
 
     def _edit_script(self, edit: Callable[[str], str], advice: str) -> list[Path]:
         """Only a push.sh that the operator wrote has a line for each member."""
-        script = self.root / push_script.SCRIPT
+        script = self._layout.push_script
         return self._edit(script, lambda text: text if push_script.finds_folders(text) else edit(text), advice)
 
     def _edit(self, path: Path, edit: Callable[[str], str], advice: str) -> list[Path]:
@@ -281,9 +264,8 @@ class Folders:
 
     def _retire(self, former: Sequence[Config], staying: Sequence[Config]) -> None:
         """Commands for `node-*` must no longer renew their certificates or give them new passwords."""
-        for folder in [self._folder(config.id) for config in former]:
-            names = (folder.with_name(f"removed-{folder.name}{f'.{number}' if number else ''}") for number in count())
-            self._rename(folder, next(name for name in names if not os.path.lexists(name)))
+        for config in former:
+            self._rename(self._folder(config.id).path, self._layout.unused_removed_path(config.id))
         if former:
             self.say(self._rotation_steps(staying, ", ".join(config.id for config in former)))
 
@@ -291,14 +273,14 @@ class Folders:
         """Give a member its folder again once its replacement is canceled."""
         taken = {config.me.client_address for config in others}
         for member in members_of(roster):
-            folder = self._folder(member.id)
+            folder = self._folder(member.id).path
             if member.id == leaving or member.client_address in taken:
                 continue
-            for file in self.root.glob(f"removed-{folder.name}*/{_CONFIG}"):
+            for removed in self._layout.removed_nodes(f"{member.id}*"):
                 with suppress(ConfigError):
-                    config = load({}, {}, file)
+                    config = removed.load()
                     if config.id == member.id and _of_members({config.id: config}, roster) and not folder.exists():
-                        self._rename(file.parent, folder)
+                        self._rename(removed.path, folder)
 
     def _rename(self, folder: Path, target: Path) -> None:
         try:
@@ -315,7 +297,7 @@ class Folders:
 def _of_members(configs: dict[str, Config], roster: Roster) -> list[Config]:
     """Safety: The folder of another cluster must not get this one's `join`."""
     own = [configs[member.id] for member in members_of(roster) if member.id in configs]
-    return [each for each in own if (each.join or cluster_id(each.member_ids, each.cluster_name)) == roster.cluster_id]
+    return [each for each in own if id_of(each) == roster.cluster_id]
 
 
 def _check_ports(model: Config, new: Member, members: Sequence[Member]) -> None:
@@ -330,7 +312,7 @@ def _own_settings(others: Sequence[Config], new: Member, data: str) -> dict[str,
     """Return the settings in which the new node differs from the first of `others`, whose file has `data`."""
     model = others[0]
     neighbors = [each for each in others if machine_of(each.me.host) == machine_of(new.host)]
-    settings = {"id": new.id, "tls_cert_file": "node.crt", "tls_key_file": "node.key"}
+    settings = {"id": new.id, "tls_cert_file": NODE_CERT, "tls_key_file": NODE_KEY}
     if Path(data).name == model.id:
         settings["data"] = str(Path(data).with_name(new.id))
     elif data and neighbors:
@@ -356,14 +338,13 @@ def _same_memory_limit(model: Config, new: Member, members: Sequence[Member]) ->
     return {}
 
 
-def _certified_hosts(folder: Path) -> set[str]:
-    file = folder / "node.crt"
-    return {host.lower() for host in read_summaries(file)[0].hosts} if file.exists() else set()
+def _certified_hosts(folder: NodeFolder) -> set[str]:
+    return {host.lower() for host in read_summaries(folder.cert)[0].hosts} if folder.cert.exists() else set()
 
 
 def _encode_like(path: Path, text: str) -> bytes:
     """Keep a config file's Windows line endings. A shell script does not work with them."""
-    return (text.replace("\n", "\r\n") if path.name == _CONFIG and b"\r\n" in _read(path) else text).encode()
+    return (text.replace("\n", "\r\n") if path.name == CONFIG and b"\r\n" in _read(path) else text).encode()
 
 
 def _read(path: Path) -> bytes:

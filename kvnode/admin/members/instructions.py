@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterable
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 
 from kvclient import KVError
 from kvclient.cluster.node_info import Roster
@@ -14,6 +14,7 @@ from kvnode.admin.cluster.live_cluster import REQUEST_TIMEOUT_S, LeaderState
 from kvnode.admin.cluster.survey import members_of
 from kvnode.admin.errors import Denied
 from kvnode.admin.installation.creating import member_text
+from kvnode.admin.installation.layout import Layout
 from kvnode.config.members import Member
 from kvnode.config.settings import ACCESS_FILES, SETTINGS
 
@@ -42,9 +43,10 @@ def start_steps(connector: Connector, state: LeaderState, new: Member, members: 
     ]:
         lines.append(f"{new.id} needs copies of these files of {leader}: {', '.join(files)}")
     if "tls_cert_file" in options:
-        options |= {"tls_cert_file": f"node-{new.id}/node.crt", "tls_key_file": f"node-{new.id}/node.key"}
-        lines.append(f"Issue its certificate, and copy node-{new.id} to its machine:")
-        lines.append(f"  kvnode cert issue --ca CA_FOLDER --member {new.id} --host {new.host} --out node-{new.id}")
+        folder = Layout(Path()).node(new.id)
+        options |= {"tls_cert_file": str(folder.cert), "tls_key_file": str(folder.key)}
+        lines.append(f"Issue its certificate, and copy {folder.path} to its machine:")
+        lines.append(f"  kvnode cert issue --ca CA_FOLDER --member {new.id} --host {new.host} --out {folder.path}")
     if not connector.is_anonymous and "password_file" not in options:
         lines.append(f"If the members have KVNODE_PASSWORD, set it for {new.id} too.")
     words = [word for name, value in options.items() for word in ("--" + name.replace("_", "-"), value)]

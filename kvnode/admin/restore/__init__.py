@@ -9,6 +9,6 @@ admin_host.py        writes that file (prepare.py, survivors.py, user_changes.py
 server.py            applies it to one member's data (swap.py) and settings (settings_files.py)
 local.py             does both for `kvnode cluster`
 comparison.py        finds the writes that the restore leaves out (newer_writes.py, own_archive.py)
-status_checks.py     adds the next step (lineage.py, unfinished.py) and archive_checks.py to `kvnode status`
+status_checks.py     adds the next step (unfinished.py) and archive_checks.py to `kvnode status`
 dropped_members.py   finds running nodes at the addresses of former members, also for `kvnode status`
 """

@@ -17,8 +17,9 @@ from kvnode.admin.cluster.live_cluster import LiveCluster
 from kvnode.admin.cluster.survey import Seed, Survey, refuse_denials
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.installation import editing, push_script
-from kvnode.admin.installation.creating import OPERATOR, folder_name, shell_path
-from kvnode.admin.installation.lineage import CONFIG, PIN, Installation
+from kvnode.admin.installation.instructions import shell_path
+from kvnode.admin.installation.layout import CONFIG, Layout, folder_name
+from kvnode.admin.installation.lineage import Installation
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.comparison import Comparison
 from kvnode.admin.restore.newer_writes import NewerWrites, between
@@ -43,21 +44,22 @@ class AdminHost:
     Its methods raise Failure, ConfigError, LogError, BadRecord or OSError."""
 
     def __init__(self, root: Path, connector: Connector, addresses: Sequence[str], reporter: Reporter) -> None:
-        if not any(root.glob(f"{folder_name('*')}/{CONFIG}")) or not (installation := Installation(root)).configs:
+        if not Layout(root).nodes() or not (installation := Installation(root)).configs:
             raise Refusal(f"{root} has no node folders; pass the directory that `kvnode init` wrote with --folders")
         self._installation = installation
-        self.file = installation.restore_file
-        self._root, self._environment = root, installation.environment
+        self.file = installation.operator.restore_file
+        self._root, self._environment = root, installation.operator.environment
         self._configs, lineage = installation.configs, installation.lineage
         past = past_restores(installation).values()
         self._lineage = replace(lineage, identities={each.id: "" for each in past} | {**lineage.identities})
         # env.sh may never have pinned the first cluster, or that of an abandoned restore.
         self._pins = installation.pins() | {each.identity for each in past}
         self._pins |= {each.source_identity for each in past if each.source_id in each.replaces}
-        self._config_file = installation.config_file
         self._connector = connector.pinned_to("")  # The shell may have the pin from before or after a restore.
-        self._has_pods = (root / OPERATOR / "values.yaml").exists()
         self._addresses, self._reporter = addresses, reporter
+
+    def _config_file(self, id: str) -> Path:
+        return self._installation.node(id).config
 
     def _survey(self) -> ClusterView:
         """The shell's addresses may be from before a change of members, so the folders' own are tried next."""
@@ -139,11 +141,13 @@ class AdminHost:
         if old:  # env.sh comes first, so that it is current once all folders are.
             edits = {self._environment: partial(self._with_cluster, new=new, lost=lost)} | edits
         push_script.install(self._root)  # A new server needs it.
-        if (script := self._root / "push.sh").exists():
+        if (script := self._installation.push_script).exists():
             edits[script] = partial(self._without_pushes, lost=lost)
         edit_files(edits, new)
         for member in lost:
-            rename_durably(self._config_file(member.id).parent, new.kept(self._root / _removed(member.id)))
+            rename_durably(
+                self._installation.node(member.id).path, self._installation.dropped_path(member.id, new.name)
+            )
         lines = [f"The folders now describe the restored cluster, with the identity {new.identity}."]
         if lost:
             lines.append(
@@ -165,7 +169,7 @@ class AdminHost:
             )
 
     def _with_cluster(self, text: str, new: NewCluster, lost: Sequence[Member]) -> str:
-        text = editing.with_identity(PIN.sub(r"\1", text), new.identity)
+        text = editing.with_identity(editing.without_identity(text), new.identity)
         current, former = ([member.client_address for member in each] for each in (new.members, lost))
         try:
             return editing.with_nodes(text, current, former)
@@ -182,7 +186,7 @@ class AdminHost:
         return text
 
     def _server_steps(self, new: NewCluster, file: Path) -> list[str]:
-        if self._has_pods:
+        if self._installation.has_pods:
             return ["Restore the pods:", "  kvnode kubernetes restore"]
         is_compose = all(member.host == f"node-{member.id.lower()}" for member in new.members)
         if is_compose and (self._root.resolve().parent / "compose.yaml").exists():
@@ -218,14 +222,14 @@ class AdminHost:
         nodes = list(self._ask_nodes(must_know=True).values())
         if self._has_run(new, nodes):
             raise too_late_to_undo(new)
-        for folder in self._root.glob(new.kept(Path(_removed("*"))).name):
-            rename_durably(folder, self._root / folder.stem.removeprefix("removed-"))
-        for path in (*map(self._config_file, self._configs), self._root / "push.sh", self._environment):
+        for folder, before in self._installation.dropped_folders(new.name).items():
+            rename_durably(folder, before)
+        for path in (*map(self._config_file, self._configs), self._installation.push_script, self._environment):
             revert_file(path, new)
         lines = [
             f"The folders are as before this restore. Source {shell_path(self._environment)} again.",
             "If the pods have changed, run: kvnode kubernetes restore --undo"
-            if self._has_pods
+            if self._installation.has_pods
             else "On each server that was restored or has received its folder, repeat its three commands with --undo.",
         ]
         if file is not None:
@@ -261,7 +265,3 @@ def _written_since(new: NewCluster, nodes: Sequence[NodeInfo]) -> list[str]:
     is_source = new.source_id in ("", node.cluster_id)
     writes = between(f"member {node.node}", new.seq if is_source else 0, node.durable_seq)
     return [f"{replace(writes, continues_source=is_source)}. To keep them, prepare it again"] if writes else []
-
-
-def _removed(id: str) -> str:
-    return f"removed-{folder_name(id)}"

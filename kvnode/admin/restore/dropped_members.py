@@ -9,16 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 
 from kvclient import AuthenticationError, KVError, PermissionDenied
 from kvclient.cluster.view import ClusterView
 from kvclient.credentials import ANONYMOUS
 from kvnode.admin.cluster.connection import Connection
 from kvnode.admin.cluster.connector import Connector
-from kvnode.admin.installation.creating import folder_name
-from kvnode.admin.installation.lineage import CONFIG, Installation
-from kvnode.config.config import load
+from kvnode.admin.installation.lineage import Installation
 from kvnode.config.members import ConfigError, Member
 from kvnode.config.memory import machine_of
 from kvnode.diagnosis.old_members import RUNNING_S, describe_running, old_members
@@ -36,7 +33,7 @@ def dropped_member_warnings(installation: Installation, view: ClusterView, conne
     dialing = {each.id for each in old_members(view.nodes) if each.age_s < RUNNING_S}
     ids = {
         member.client_address: member.id
-        for member in _removed_members(installation.root)
+        for member in _removed_members(installation)
         if not (_port_of(member) in in_use or member.client_address in shown or member.id in dialing)
     }
     answers = connector.system.in_parallel(partial(_has_old_node, connector, view.main.cluster_id), list(ids))
@@ -44,10 +41,10 @@ def dropped_member_warnings(installation: Installation, view: ClusterView, conne
     return [describe_running(", ".join(names))] if names else []
 
 
-def _removed_members(root: Path) -> Iterator[Member]:
-    for file in sorted(root.glob(f"removed-{folder_name('*')}/{CONFIG}")):
+def _removed_members(installation: Installation) -> Iterator[Member]:
+    for folder in installation.removed_nodes():
         with suppress(ConfigError, OSError):
-            yield load({}, {}, file).me
+            yield folder.load().me
 
 
 def _port_of(member: Member) -> tuple[str, int]:

@@ -13,7 +13,8 @@ from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.history.archive.folder import Folder
 from kvnode.admin.history.archive.stores.opening import open_store
 from kvnode.admin.history.archive.stores.store import Store
-from kvnode.admin.installation.creating import OPERATOR, shell_path
+from kvnode.admin.installation.instructions import shell_path
+from kvnode.admin.installation.layout import Layout
 from kvnode.config.members import ConfigError
 from kvnode.config.parsing import decode_file
 
@@ -33,7 +34,7 @@ class OwnArchive:
     @staticmethod
     def find(root: Path | None) -> OwnArchive | None:
         """The shell's variable overrides operator/archive.env, and an empty one means that there is no archive."""
-        file = root and root / OPERATOR / "archive.env"
+        file = root and Layout(root).operator.archive_environment
         if VARIABLE not in os.environ:
             return OwnArchive(file, {}) if file and os.path.lexists(file) else None
         if not (location := os.environ[VARIABLE].strip()):

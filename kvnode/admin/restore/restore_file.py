@@ -18,7 +18,8 @@ from typing import IO, Final
 
 from kvnode.admin.errors import Refusal
 from kvnode.admin.history.build import Summary, summarize
-from kvnode.admin.installation.lineage import RESTORE_FILE, Installation, Lineage
+from kvnode.admin.installation.layout import RESTORE_FILE, kept_path
+from kvnode.admin.installation.lineage import Installation, Lineage
 from kvnode.admin.restore.bootstrap import origin_of
 from kvnode.config.members import Member, is_generated_name, parse_members
 from kvnode.log.checkpoint import checkpoint_path
@@ -71,7 +72,7 @@ class NewCluster:
 
     def kept(self, path: Path) -> Path:
         """Return the name under which a replaced file or directory is kept."""
-        return path.with_name(f"{path.name}.before-{self.name}")
+        return kept_path(path, self.name)
 
 
 def write_restore_file(path: Path, new: NewCluster, checkpoint: Path) -> None:
@@ -109,7 +110,7 @@ def past_restores(installation: Installation) -> dict[Path, NewCluster]:
 
     One that is not in the lineage was *abandoned*: undone, or never applied to the folders. A server may have it."""
     found = {}
-    for path in sorted(installation.restore_file.parent.glob(f"{NAME}*")):
+    for path in sorted(installation.operator.path.glob(f"{NAME}*")):
         with suppress(OSError, Refusal), path.open("rb") as file:
             found[path] = read_header(file)
     return {path: new for path, new in found.items() if installation.lineage.identities.keys() & new.replaces}

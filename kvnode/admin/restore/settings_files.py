@@ -9,6 +9,7 @@ import tomlkit
 
 from kvnode.admin.errors import Refusal
 from kvnode.admin.installation.editing import with_members, with_settings
+from kvnode.admin.installation.layout import undone_path
 from kvnode.admin.installation.secret_files import write_files
 from kvnode.admin.restore.restore_file import NewCluster
 from kvnode.admin.restore.swap import give_to_owner_of
@@ -46,7 +47,7 @@ def edit_files(edits: Edits, new: NewCluster) -> None:
 def revert_file(path: Path, new: NewCluster) -> None:
     """The present contents stay as FILE.undone, because the operator may have edited them since."""
     if (kept := new.kept(path)).exists():
-        undone = path.with_name(f"{path.name}.undone")
+        undone = undone_path(path)
         if (before := kept.read_bytes()) != (now := path.read_bytes()):
             write_files({undone: now, path: before}, replace=[undone, path])
         kept.unlink()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from kvclient.cluster.node_info import NodeInfo
 from kvclient.cluster.view import ClusterView
-from kvnode.admin.installation.creating import shell_path
+from kvnode.admin.installation.instructions import shell_path
 from kvnode.admin.installation.lineage import Installation
 from kvnode.admin.restore.own_archive import archived_end
 from kvnode.admin.restore.restore_file import NewCluster, past_restores
@@ -23,26 +23,26 @@ def has_run(node: NodeInfo) -> bool:
 def next_step(installation: Installation, view: ClusterView) -> str:
     """Return "" unless a restore or its undo is unfinished. Either cluster's nodes may be the view's strangers."""
     lineage, nodes = installation.lineage, [each.info for each in view.answers if each.info.node]
-    past = past_restores(installation)
-    files = dict.fromkeys(installation.undone_ids(), installation.restore_file)
+    past, restore_file = past_restores(installation), installation.operator.restore_file
+    files = dict.fromkeys(installation.undone_ids(), restore_file)
     files |= {each.id: path for path, each in past.items() if each.id not in lineage.identities}
     # The restore that the folders describe also replaces those that were abandoned before it.
     replaced = lineage.earlier.union(*(each.replaces for each in past.values() if each.id in lineage.current))
     old, new = ([node for node in nodes if node.cluster_id in ids] for ids in (replaced, lineage.current))
     for id, file in files.items():
         if id not in replaced and (undone := [node for node in nodes if node.cluster_id == id]):
-            return _undo_step(undone, file, can_resume=file == installation.restore_file)
-    resume = f"`kvnode restore {shell_path(installation.restore_file)}`"
-    if len(lineage.current) > 1 and installation.restore_file.exists():
+            return _undo_step(undone, file, can_resume=file == restore_file)
+    resume = f"`kvnode restore {shell_path(restore_file)}`"
+    if len(lineage.current) > 1 and restore_file.exists():
         return f"A restore or its undo has changed only some of the folders. Run {resume}, with or without --undo."
-    last = past.get(installation.restore_file)
+    last = past.get(restore_file)
     if last and last.identity == installation.pin and last.id not in lineage.current:
         return "The undo of a restore was interrupted before it changed env.sh. Run `kvnode restore --undo` again."
     if lineage.earlier and (step := _server_step(installation, last, old, new, resume)):
         return step
     is_source_due = any(each.is_stranger and each.info.cluster_identity == installation.pin for each in view.answers)
     if is_source_due and installation.pin:
-        return f"This shell does not name the current cluster. Run `. {shell_path(installation.environment)}`."
+        return f"This shell does not name the current cluster. Run `. {shell_path(installation.operator.environment)}`."
     return _unasked_members(installation, view)
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from kvnode.access.users import DEFAULT, OPEN, User, hash_password
 from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.installation.layout import Layout
 from kvnode.admin.installation.secret_files import write_files
 from kvnode.admin.security.acl_file import AclFile
 from kvnode.admin.security.cluster_acl import ClusterAcl
@@ -106,7 +107,7 @@ def pending_password(file: str | None, acl: Acl, name: bytes) -> bytes:
 
 def refuse_unsaved_password(user: User) -> None:
     """Keep `rotate --finish` from leaving only the password of an unfinished command, which no client has yet."""
-    for path in (*Path().glob("*.pending"), *Path().glob("operator/*.pending")):
+    for path in (*Path().glob("*.pending"), *Layout(Path()).operator.path.glob("*.pending")):
         if path.is_file() and _is_password_of(user, _read(path) or b""):
             raise Refusal(
                 f"the last change of this password did not finish, so the new one is only in {path}. Repeat that "

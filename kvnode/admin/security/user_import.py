@@ -9,6 +9,7 @@ from kvnode.access.users import DEFAULT
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.formatting import user_names
+from kvnode.admin.installation.layout import USERS, Layout
 from kvnode.admin.installation.secret_files import write_files
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.security.acl_file import AclFile, editing
@@ -19,7 +20,7 @@ from kvnode.admin.security.cluster_acl import STAY_LOCAL, ClusterAcl
 def default_file(connector: Connector) -> Path:
     if connector.tls is None or connector.tls.ca_file is None:
         raise Refusal("name the file with --acl-file, or source operator/env.sh")
-    return Path(connector.tls.ca_file).expanduser().with_name("users.acl")
+    return Path(connector.tls.ca_file).expanduser().with_name(USERS)
 
 
 def move_users(cluster: ClusterAcl, path: Path, given: Sequence[bytes], reporter: Reporter) -> list[str]:
@@ -27,7 +28,8 @@ def move_users(cluster: ClusterAcl, path: Path, given: Sequence[bytes], reporter
 
     Safety: A user leaves the file only after the log has it, so it can log in throughout."""
     folder = path.resolve().parent
-    copies = sorted(folder.parent.glob(f"node-*/{path.name}")) if folder.name == "operator" else []
+    layout = Layout(folder.parent)
+    copies = layout.node_copies(path.name) if folder == layout.operator.path else []
     with editing(path) as file:
         names = given or [name for name in file.users if name not in (*STAY_LOCAL, cluster.login.username)]
         if not names:
@@ -57,7 +59,7 @@ def move_users(cluster: ClusterAcl, path: Path, given: Sequence[bytes], reporter
                 with editing(copy) as acl:
                     acl.remove(names)
         file.remove(names)
-    how = " (`sh push.sh`)" if (folder.parent / "push.sh").exists() else ""
+    how = " (`sh push.sh`)" if layout.push_script.exists() else ""
     return [*lines, f"The moved users were removed from {file}. Copy it to every node{how}."]
 
 

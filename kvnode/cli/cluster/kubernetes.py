@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from kvclient.cli.terminal import echo
+from kvnode.admin.installation.layout import DEFAULT_ROOT, Layout, find_root
 from kvnode.cli.cluster.member import changing
 from kvnode.cli.common import config_option, interruptible
 from kvnode.cli.connecting import connection_options
@@ -16,13 +17,12 @@ from kvnode.cli.node_addresses import node_option
 from kvnode.cli.security.cert_options import ca_days_option, days_option, path_type
 from kvnode.config.members import MEMBERS_MAX
 
-_DEFAULT_FOLDERS = "kvnode-cluster"
 _REPLICAS = click.IntRange(1, MEMBERS_MAX)
 _folders_option = click.option(
     "--folders",
     metavar="DIR",
     type=path_type,
-    help=f"Directory that `init` wrote. [default: that of the sourced env.sh, or {_DEFAULT_FOLDERS}]",
+    help=f"Directory that `init` wrote. [default: that of the sourced env.sh, or {DEFAULT_ROOT}]",
 )
 
 
@@ -45,7 +45,7 @@ def kubernetes() -> None:
 @click.option("--image", metavar="IMAGE", required=True, help="The image built from deploy/docker, with its tag.")
 @click.option("--namespace", metavar="NAME", default="kvnode", show_default=True, help="Each cluster needs its own.")
 @click.option("--replicas", metavar="N", type=_REPLICAS, default=3, show_default=True, help="Number of members.")
-@click.option("--out", metavar="DIR", type=path_type, default=_DEFAULT_FOLDERS, show_default=True,
+@click.option("--out", metavar="DIR", type=path_type, default=DEFAULT_ROOT, show_default=True,
               help="Directory in which to create the folders.")  # fmt: skip
 @click.option("--host", "hosts", metavar="HOST", multiple=True,
               help="Another host for all member certificates, such as a load balancer. May be repeated.")  # fmt: skip
@@ -54,17 +54,19 @@ def kubernetes() -> None:
 def init(out: Path, namespace: str, **options: Any) -> None:
     """Write the folders of `kvnode init` for pods, and operator/values.yaml. This does not contact Kubernetes."""
     with interruptible("nothing was written"):
-        from kvnode.admin.installation.creating import OPERATOR, shell_path
-        from kvnode.admin.kubernetes.pod_folders import VALUES, create
+        from kvnode.admin.installation.instructions import shell_path
+        from kvnode.admin.kubernetes.pod_folders import create
 
         create(out, namespace, **options)
+    operator = Layout(out).operator
+    values = operator.chart_values
     echo(
         f"Wrote {out}. Keep it private and back it up, because Kubernetes does not get the CA's key.\n"
-        f"Check the sizes in {out / VALUES}, and then run:\n"
-        f"  . {shell_path(out / OPERATOR / 'env.sh')}\n"
+        f"Check the sizes in {values}, and then run:\n"
+        f"  . {shell_path(operator.environment)}\n"
         f"  kubectl create namespace {namespace}\n"
         "  kvnode kubernetes push\n"
-        f"  helm install kvnode deploy/helm -n {namespace} -f {shell_path(out / VALUES)} --wait --wait-for-jobs\n"
+        f"  helm install kvnode deploy/helm -n {namespace} -f {shell_path(values)} --wait --wait-for-jobs\n"
         f"  kubectl -n {namespace} port-forward kvnode-0 3000 &\n"
         "  kvnode status\n"
         "Then archive the data, as docs/operate/DEPLOYMENT.md describes."
@@ -120,6 +122,4 @@ def restore(undo: bool, folders: Path | None) -> None:
 
 
 def _root(given: Path | None) -> Path:
-    from kvnode.admin.members.folders import find_root
-
-    return find_root(given, os.environ.get("KVCLIENT_TLS_CA_FILE")) or Path(_DEFAULT_FOLDERS)
+    return find_root(given, os.environ.get("KVCLIENT_TLS_CA_FILE")) or Path(DEFAULT_ROOT)

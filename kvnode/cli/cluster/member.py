@@ -168,9 +168,10 @@ def changing(
     folders: Path | None, hosts: Sequence[str] = (), days: int = 0, say: Callable[[str], None] = echo, **options: Any
 ) -> Iterator[MemberSteps]:
     with interruptible("run the command again to continue, or see `kvnode member list`"):
+        from kvnode.admin.installation.layout import find_root
         from kvnode.admin.members.changes import MemberSteps
         from kvnode.admin.members.checks import check_version
-        from kvnode.admin.members.folders import Folders, find_root
+        from kvnode.admin.members.folders import Folders
 
         cluster = find_cluster(**options)
         root = find_root(folders, cluster.connector.tls.ca_file if cluster.connector.tls else None)

@@ -70,7 +70,7 @@ def finish(**options: Any) -> None:
 
 
 def _find(folders: Path | None, **options: Any) -> tuple[LiveCluster, Path | None]:
-    from kvnode.admin.members.folders import find_root
+    from kvnode.admin.installation.layout import find_root
 
     cluster = find_cluster(timeout=inf, **options)
     return cluster, find_root(folders, cluster.connector.tls.ca_file if cluster.connector.tls else None)

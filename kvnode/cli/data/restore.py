@@ -189,7 +189,7 @@ def _parse_time(text: str | None) -> int | None:
 def _find_cluster(
     connect: Connect, folders: Path | None, nodes: Sequence[str], options: Options
 ) -> AdminHost | LocalCluster:
-    from kvnode.admin.members.folders import find_root
+    from kvnode.admin.installation.layout import DEFAULT_ROOT, Layout, find_root
     from kvnode.admin.restore.admin_host import AdminHost
     from kvnode.admin.restore.local import LocalCluster
 
@@ -197,10 +197,11 @@ def _find_cluster(
         config = load(options, {})
         return LocalCluster(config.data.parent, [config.me], REPORTER)
     sourced = sourced_root()
-    root = find_root(folders, "operator/ca.crt") or sourced
+    root = find_root(folders, Layout(Path()).operator.ca_cert) or sourced
     if root is None or (options["data"] and not folders):
-        if not options["data"] and Path("kvnode-cluster").is_dir() and not Path("data").is_dir():
-            raise Refusal("source kvnode-cluster/operator/env.sh first, or pass --data to restore a local cluster")
+        if not options["data"] and Path(DEFAULT_ROOT).is_dir() and not Path("data").is_dir():
+            environment = Layout(Path(DEFAULT_ROOT)).operator.environment
+            raise Refusal(f"source {environment} first, or pass --data to restore a local cluster")
         if (path_of(options["data"] or str(single_node.PARENT)) / single_node.ID).is_dir() and not options["cluster"]:
             raise Refusal("pass --port to restore the single node, or --data data to restore a local cluster")
         members = load_members({"cluster": options["cluster"]}, os.environ, None, warn)

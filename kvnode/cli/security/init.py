@@ -6,6 +6,7 @@ from pathlib import Path
 
 import click
 
+from kvnode.admin.installation.layout import DEFAULT_ROOT
 from kvnode.cli.common import interruptible
 from kvnode.cli.security.cert_options import ca_days_option, days_option, path_type
 
@@ -13,7 +14,7 @@ from kvnode.cli.security.cert_options import ca_days_option, days_option, path_t
 @click.command(short_help="Write the files of a new cluster with TLS and a password.")
 @click.option("--cluster", metavar="MEMBERS", required=True,
               help="Comma-separated list of all members, each as ID=host:port[/peerport].")  # fmt: skip
-@click.option("--out", metavar="DIR", type=path_type, default="kvnode-cluster", show_default=True,
+@click.option("--out", metavar="DIR", type=path_type, default=DEFAULT_ROOT, show_default=True,
               help="Directory in which to create the folders.")  # fmt: skip
 @click.option("--data", metavar="DIR", default="~/kvnode-data", show_default=True,
               help="Each node keeps its data in DIR/ID on its own machine.")  # fmt: skip
@@ -60,7 +61,8 @@ def init(
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
     with interruptible("nothing was written"):
-        from kvnode.admin.installation.creating import configure, next_steps, write_folders
+        from kvnode.admin.installation.creating import configure, write_folders
+        from kvnode.admin.installation.instructions import next_steps
 
         configs = configure(cluster, data, listen, cluster_name, http, sentinel_port_offset)
         write_folders(out, configs, hosts, days, ca_days)
