@@ -23,7 +23,7 @@ from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, end_of, mak
 
 NEW = Identity(cluster_id(MEMBERS, "new"), "B", MEMBERS, may_vote=False)
 RECORDS = chain(10)
-SOURCE = scan_directory(make_log(RECORDS), DIRECTORY).source
+SOURCE = scan_directory(make_log(RECORDS), DIRECTORY)
 
 
 def restore(disk: MemoryDisk) -> Summary:

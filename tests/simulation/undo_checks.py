@@ -8,7 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from kvnode.admin.history.download import empty_source
-from kvnode.admin.history.source import end_of
+from kvnode.admin.history.history import end_of
 from kvnode.admin.recover.finding.removals import removed_count
 from kvnode.admin.recover.finding.selection import Scope
 from kvnode.log.record import Record

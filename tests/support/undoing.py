@@ -5,7 +5,7 @@ from dataclasses import replace
 import msgpack
 
 from kvnode.admin.history.download import empty_source
-from kvnode.admin.recover.finding.point import Point, wanted_by
+from kvnode.admin.recover.finding.point import RecoveryPoint, wanted_by
 from kvnode.admin.recover.finding.selection import Scope
 from kvnode.admin.recover.lost.loss import elements_of
 from kvnode.admin.recover.lost.timeline import Affected, open_timeline
@@ -27,7 +27,7 @@ def log(*timed):
 
 def lost_keys(source, option, work, *, again=False, replace=False):
     wanted = wanted_by(option)
-    point = Point(source, wanted.seq or wanted.undone.first_seq - 1, wanted.undone)
+    point = RecoveryPoint(source, wanted.seq or wanted.undone.first_seq - 1, wanted.undone)
     affected = Affected.by(point, Scope(None, None))
     with open_timeline(point, affected, "identity") as timeline:
         undo = Undo(point, affected, timeline, replace=replace, again=again)

@@ -177,8 +177,8 @@ def _read(directory: Path, made: Path, reporter: Reporter, *, with_log: bool) ->
                     f"{directory} belongs to {copy.node_id}, which is {role}; back up a voter. If none is left, pass "
                     "this directory to `kvnode restore`"
                 )
-            with reporter.progress("saving", copy.source.size) as progress:
-                write_backup(REAL, made, copy.source, with_log=with_log, report=progress.add)
+            with reporter.progress("saving", copy.size) as progress:
+                write_backup(REAL, made, copy, with_log=with_log, report=progress.add)
         except (BadRecord, FileNotFoundError):
             if not tries_left:
                 raise
@@ -186,12 +186,12 @@ def _read(directory: Path, made: Path, reporter: Reporter, *, with_log: bool) ->
             break
     if copy.why_no_older:
         reporter.warn(
-            f"the backup can be restored only from seq {copy.source.begin.seq}, because {directory} has a gap: "
+            f"the backup can be restored only from seq {copy.begin.seq}, because {directory} has a gap: "
             f"{copy.why_no_older}. Other members may have the earlier entries"
         )
     if copy.why:
         reporter.note(
-            f"the backup ends at seq {copy.source.end.seq} because {directory} has a gap: {copy.why}. Other "
+            f"the backup ends at seq {copy.end.seq} because {directory} has a gap: {copy.why}. Other "
             "members may have later entries"
         )
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.formatting import count
 from kvnode.admin.history.backup_file import read_backup
-from kvnode.admin.history.source import LogSource, identity_of
+from kvnode.admin.history.history import History, identity_of
 from kvnode.admin.reporter import Reporter
 from kvnode.log.backup_format import is_backup
 from kvnode.log.checkpoint import key_entries
@@ -70,7 +70,7 @@ def _keep_old(made: Path, target: Path, replace: bool, is_leaderless: bool, repo
     return f"the replaced backup is kept as {previous}: {_describe(old)}"
 
 
-def _check_succession(old: LogSource, new: LogSource, is_leaderless: bool, reporter: Reporter) -> None:
+def _check_succession(old: History, new: History, is_leaderless: bool, reporter: Reporter) -> None:
     """A backup without an identity may come from the same cluster, before its upgrade to cluster version 3."""
     if old.cluster_id != new.cluster_id or identity_of(old) not in ("", identity_of(new)):
         raise Refusal(f"{old.path} is a backup of another cluster ({_describe(old)}), so nothing was written. {ADVICE}")
@@ -89,7 +89,7 @@ def _check_succession(old: LogSource, new: LogSource, is_leaderless: bool, repor
     reporter.warn("the new backup ends before the one that it replaces, so its source is behind or is another cluster")
 
 
-def _why_dispensable(old: LogSource, new: LogSource) -> str:
+def _why_dispensable(old: History, new: History) -> str:
     """Return why `old` is not worth displacing an earlier backup, as when a mistake is repeated, or ""."""
     if (old.cluster_id, old.begin, old.end) == (new.cluster_id, new.begin, new.end):
         return "equals the new one"
@@ -97,7 +97,7 @@ def _why_dispensable(old: LogSource, new: LogSource) -> str:
     return "" if old.has_log or next(keys, None) else "has no keys"
 
 
-def _intact(path: Path) -> LogSource | None:
+def _intact(path: Path) -> History | None:
     with suppress(BadRecord, LogError):
         if path.is_file():
             return read_backup(REAL, path.resolve())
@@ -119,5 +119,5 @@ def _duplicate(path: Path, name: Path, staging: Path) -> None:
     REAL.fsync_dir(name.parent)
 
 
-def _describe(backup: LogSource) -> str:
+def _describe(backup: History) -> str:
     return f"seq {backup.end.seq}{', with the log' if backup.has_log else ''}; {count(backup.size, 'byte')}"

@@ -13,10 +13,10 @@ from kvnode.admin.branch.folder import CONFIG, DATA, PASSWORD, SPACE_ADVICE, bui
 from kvnode.admin.branch.rewriting import Counts, rewrite
 from kvnode.admin.branch.snapshot import RunningCluster, Snapshot, snapshot_of_cluster, snapshot_of_place
 from kvnode.admin.errors import Failure, Refusal
-from kvnode.admin.history.build import State, Summary, write_first_state
+from kvnode.admin.history.build import Summary, state_to_write, write_first_state
 from kvnode.admin.history.places import LocalPlace, open_place
+from kvnode.admin.history.point import NEWEST, Point
 from kvnode.admin.installation.secret_files import write_files
-from kvnode.admin.recover.finding.point import Wanted
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.bootstrap import create_member
 from kvnode.admin.system import System
@@ -34,7 +34,7 @@ class BranchRequest:
 
     source: str | RunningCluster
     folder: Path
-    wanted: Wanted = field(default_factory=Wanted)
+    point: Point = NEWEST
     shifts_expiry: bool = False
 
 
@@ -56,14 +56,14 @@ class Branch:
 
 def build_branch(request: BranchRequest, system: System, reporter: Reporter) -> Branch:
     """Raises Refusal or Failure, after deleting what it has written."""
-    source, wanted, started_ms = request.source, request.wanted, system.wall_ms()
+    source, point, started_ms = request.source, request.point, system.wall_ms()
     with _explained(request.folder), building_in(request.folder, source if isinstance(source, str) else None) as work:
         if isinstance(source, RunningCluster):
-            return _write(request, snapshot_of_cluster(source, wanted, work / "log", reporter), work, system, reporter)
+            return _write(request, snapshot_of_cluster(source, point, work / "log", reporter), work, system, reporter)
         with open_place(source, reporter, system) as place:
             if isinstance(place, LocalPlace) and place.path.is_file():
                 refuse_imports(REAL, place.path)
-            return _write(request, snapshot_of_place(place, wanted, started_ms, reporter), work, system, reporter)
+            return _write(request, snapshot_of_place(place, point, started_ms, reporter), work, system, reporter)
 
 
 def _write(request: BranchRequest, snapshot: Snapshot, work: Path, system: System, reporter: Reporter) -> Branch:
@@ -73,7 +73,7 @@ def _write(request: BranchRequest, snapshot: Snapshot, work: Path, system: Syste
     ids, data, counts = (single_node.ID,), work / DATA, Counts()
     member = Identity(cluster_id(ids, name), single_node.ID, ids, may_vote=False, cluster_identity=identity)
     with reporter.progress("building the branch", snapshot.source.size) as progress:
-        state = State(REAL, snapshot.source, work / "state", snapshot.seq, progress.add)
+        state = state_to_write(REAL, snapshot.source, work / "state", snapshot.seq, progress.add)
         now_ms = system.wall_ms()
         shift_ms = max(0, now_ms - (snapshot.time_ms or state.time_ms)) if request.shifts_expiry else 0
         entries = rewrite(state.entries(), shift_ms, now_ms, counts)

@@ -8,7 +8,7 @@ from itertools import chain
 
 from kvnode import versions
 from kvnode.admin.errors import Refusal
-from kvnode.admin.history.source import split_preamble
+from kvnode.admin.history.history import split_preamble
 from kvnode.store.effects import Entry, unwrap, wrap
 from kvnode.store.events import RECEIPTS
 from kvnode.store.execution.arguments import INT64_MAX

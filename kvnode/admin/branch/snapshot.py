@@ -9,7 +9,6 @@ from pathlib import Path
 
 from kvclient import KVError
 from kvclient.cluster.view import ClusterView
-from kvclient.migration.servers.checks import SKEW_MS_MAX
 from kvclient.requests import command
 from kvnode.admin.backup.create import fetch_log
 from kvnode.admin.cluster.connector import Connector
@@ -18,15 +17,13 @@ from kvnode.admin.errors import Denied, Refusal
 from kvnode.admin.formatting import moment
 from kvnode.admin.history.choose_node import REQUEST_TIMEOUT_S
 from kvnode.admin.history.data_dir import NoStateError
+from kvnode.admin.history.history import History
 from kvnode.admin.history.places import BackupFile, Place
-from kvnode.admin.history.source import LogSource
-from kvnode.admin.recover.finding.point import Wanted, find_point
-from kvnode.admin.recover.finding.selection import Scope
+from kvnode.admin.history.point import NEWEST, Point
 from kvnode.admin.reporter import Reporter
 from kvnode.config.members import Member, parse_address
 
 CLUSTER_LOG = "the cluster's log"
-_ALL_KEYS = Scope(None, None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +31,7 @@ class Snapshot:
     """The state of `source` after the entry `seq`. `name` stands for the source in messages."""
 
     name: str
-    source: LogSource
+    source: History
     seq: int
     time_ms: int | None
     """The requested time, if the source shows that this was still the state then."""
@@ -72,40 +69,35 @@ class RunningCluster:
         return self.connector.system.wall_ms()
 
 
-def snapshot_of_place(place: Place, wanted: Wanted, now_ms: int, reporter: Reporter) -> Snapshot:
-    wanted = _without_age(wanted, now_ms)
-    point = find_point(place, wanted, _ALL_KEYS, reporter)
-    source, time_ms = point.source, wanted.time_ms
-    if time_ms is not None and time_ms > source.end_ms and point.seq == source.end.seq:
+def snapshot_of_place(place: Place, point: Point, now_ms: int, reporter: Reporter) -> Snapshot:
+    point = _without_age(point, now_ms)
+    source, time_ms = place.read_exactly(point), point.time_ms
+    if time_ms is not None and time_ms > source.end_ms and source.until_seq == source.end.seq:
         reporter.warn(f"{place} ends at {moment(source.end_ms)}, so it lacks any writes up to {moment(time_ms)}")
         time_ms = None
-    return Snapshot(str(place), source, point.seq, time_ms)
+    return Snapshot(str(place), source, source.until_seq, time_ms)
 
 
-def snapshot_of_cluster(cluster: RunningCluster, wanted: Wanted, file: Path, reporter: Reporter) -> Snapshot:
+def snapshot_of_cluster(cluster: RunningCluster, point: Point, file: Path, reporter: Reporter) -> Snapshot:
     """Save the log as `file`. Without a quorum, it comes from the member that knows of the most commits."""
     now_ms = cluster.now_ms()
-    wanted = _without_age(wanted, now_ms)
-    is_newest = wanted == Wanted()
+    point = _without_age(point, now_ms)
+    is_newest = point == NEWEST
     answers = [each for each in cluster.view.answers if each.is_up]
     answers.sort(key=lambda each: (bool(each.info.leader), each.info.commit_seq, each.info.durable_seq), reverse=True)
     addresses = [parse_address(each.address) for each in answers]
     is_committed = fetch_log(cluster.connector, addresses, file, reporter, from_oldest=not is_newest)
     try:
-        point = find_point(BackupFile(file, reporter), wanted, _ALL_KEYS, reporter)
+        source = BackupFile(file, reporter).read_exactly(point)
     except (NoStateError, Refusal) as error:
         advice = " For an earlier moment, give an archive or a backup" if isinstance(error, NoStateError) else ""
         raise Refusal(str(error).replace(str(file), CLUSTER_LOG) + advice) from None
-    if not is_committed and point.seq >= answers[0].info.commit_seq:
+    if not is_committed and source.until_seq >= answers[0].info.commit_seq:
         reporter.warn(
             "no quorum has confirmed this log, so the branch may lack acknowledged writes, or have unacknowledged ones"
         )
-    return Snapshot(CLUSTER_LOG, point.source, point.seq, now_ms if is_newest else wanted.time_ms)
+    return Snapshot(CLUSTER_LOG, source, source.until_seq, now_ms if is_newest else point.time_ms)
 
 
-def _without_age(wanted: Wanted, now_ms: int) -> Wanted:
-    if wanted.age_ms is not None:
-        return Wanted(time_ms=max(0, now_ms - wanted.age_ms)) if wanted.age_ms else Wanted()
-    if wanted.time_ms is not None and wanted.time_ms > now_ms + SKEW_MS_MAX:
-        raise Refusal(f"--until-time {moment(wanted.time_ms)} is in the future; it is now {moment(now_ms)}")
-    return wanted
+def _without_age(point: Point, now_ms: int) -> Point:
+    return NEWEST if point.age_ms == 0 else point.dated(now_ms)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
-from kvnode.admin.history.source import IndexedRecords, LogSource, end_of
+from kvnode.admin.history.history import History, IndexedRecords, end_of
 from kvnode.log.backup_format import HEAD, HEAD_BYTES_MAX, START, Backup, open_backup, trailer
 from kvnode.log.checkpoint import Checkpoint, StoredState, read_checkpoint, write_state
 from kvnode.log.files import Files, file_size, write_paced
@@ -19,7 +19,7 @@ INDEX_STEP_BYTES = 256 * 1024
 """The distance between the positions in a backup's log at which reading can start."""
 
 
-def read_backup(files: Files, path: Path) -> LogSource:
+def read_backup(files: Files, path: Path) -> History:
     """Verify a whole backup file and return it as a source. Raises the errors of VerifiedBackup."""
     return VerifiedBackup(files, path).source(path)
 
@@ -42,10 +42,10 @@ class VerifiedBackup:
                 self._index.append((offset, end_of(last)))
         self._end, self._end_ms = (end_of(last), last.time_ms) if last else (backup.state.end, backup.state.time_ms)
 
-    def source(self, path: Path) -> LogSource:
+    def source(self, path: Path) -> History:
         """`path` is the file's current name."""
         state = self._backup.state
-        return LogSource(
+        return History(
             path,
             state.cluster_id,
             state.end,
@@ -94,7 +94,7 @@ class BackupWriter:
         self._fd = fd
         self.add(HEAD)
 
-    def write_state(self, source: LogSource) -> RecordEnd:
+    def write_state(self, source: History) -> RecordEnd:
         """Write the initial state of `source` as the backup's checkpoint, and return its end."""
         entries = (entry for block in (source.state.blocks() if source.state else ()) for entry in block)
         about = source.cluster_id, source.begin, source.begin_ms

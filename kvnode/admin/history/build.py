@@ -1,86 +1,36 @@
-"""Replays a source (source.py) to its end or to an earlier seq.
-
-The resulting state is written as a backup, written as the first checkpoint of a restored member, or only digested.
-"""
+"""Writes the state of a history as a backup or as the first checkpoint of a new cluster, and summarizes such a file."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain
 from pathlib import Path
 
 from kvnode import versions
 from kvnode.admin.history.backup_file import BackupWriter, read_backup
-from kvnode.admin.history.source import LogSource, first_identity, settings_in, split_preamble
+from kvnode.admin.history.history import (
+    History,
+    Report,
+    State,
+    first_identity,
+    ignore_progress,
+    settings_in,
+    split_preamble,
+)
 from kvnode.admin.logged_members import last_membership
-from kvnode.log.checkpoint import BLOCK_BYTES, write_checkpoint, write_state
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
+from kvnode.log.checkpoint import write_checkpoint, write_state
 from kvnode.log.errors import LogError
 from kvnode.log.files import Files, make_directories
 from kvnode.log.mark import BEGINNING, RecordEnd
-from kvnode.log.record import SEQ_MAX, BadRecord, Record
+from kvnode.log.record import SEQ_MAX, BadRecord
 from kvnode.membership import Membership
 from kvnode.node.checkpoint_builder.changes import Preamble
-from kvnode.node.checkpoint_builder.fold import Folding
 from kvnode.store.commands import pause
-from kvnode.store.effects import Entry, unwrap
+from kvnode.store.effects import Entry
 from kvnode.store.setting_names import USER
 from kvnode.store.stored_digest import digest_of_log
-
-Report = Callable[[int], None]
-
-
-def _ignore_progress(count: int) -> None:
-    pass
-
-
-class State:
-    """The state that results from replaying a source up to `until_seq`.
-
-    `end` is the position of the last entry included, and `time_ms` is the cluster time of the record that contains it.
-    `left_out` is the record with the next entry, if the source has one.
-    """
-
-    def __init__(
-        self, files: Files, source: LogSource, place: Path, until_seq: int = SEQ_MAX, report: Report = _ignore_progress
-    ) -> None:
-        """Replay the source's log. `report` is called with the size in bytes of each piece processed.
-
-        Data that does not fit in memory is spilled to temporary files next to `place`, which the caller must delete.
-        Raises LogError if `until_seq` is outside the source's range, BadRecord or OSError.
-        """
-        if until_seq < source.begin.seq:
-            raise LogError(
-                f"{source.path} cannot be restored to a point before seq {source.begin.seq}"
-                + ("." if source.has_log else ": it has no log. Use a backup made with `kvnode backup --with-log`.")
-            )
-        if until_seq != SEQ_MAX and until_seq > source.end.seq:
-            raise LogError(f"{source.path} ends at seq {source.end.seq} and does not contain seq {until_seq}.")
-        self.end, self.time_ms = source.begin, source.begin_ms
-        self._source = source
-        self._report = report
-        self._folding = Folding(files, place)
-        self.left_out: Record | None = None
-        for record in source.records():
-            if record.first_seq <= until_seq + 1 <= record.last_seq:
-                self.left_out = record
-            if record.first_seq > until_seq:
-                break
-            report(record.size)
-            last_seq = min(record.last_seq, until_seq)
-            self._folding.add(record.entries[: last_seq + 1 - record.first_seq], record.size)
-            self.end, self.time_ms = RecordEnd(last_seq, record.term, record.checksum), record.time_ms
-        if self.end == BEGINNING:
-            raise LogError(f"{source.path}: there are no entries to back up or restore.")
-
-    def entries(self) -> Iterator[Entry]:
-        """Return the minimal sequence of entries that recreates the state. Call this only once."""
-        return self._folding.entries(self._source.state, self._report_block)
-
-    def _report_block(self, block: Sequence[Entry]) -> None:
-        """Estimate the block's size. Only its last entry can take it beyond BLOCK_BYTES."""
-        self._report(max(BLOCK_BYTES, sum([len(each) for each in unwrap(block[-1])[1] if type(each) is bytes])))
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,10 +54,20 @@ class Summary:
     settings: Mapping[bytes, bytes] = field(repr=False)
 
 
-def summarize(files: Files, path: Path, place: Path, report: Report = _ignore_progress) -> Summary:
+def state_to_write(
+    files: Files, source: History, place: Path, until_seq: int = SEQ_MAX, report: Report = ignore_progress
+) -> State:
+    """Replay a history as `History.state_at` does, but raise LogError for the state before the first entry."""
+    state = source.state_at(until_seq, place=place, report=report, files=files)
+    if state.end == BEGINNING:
+        raise LogError(f"{source.path}: there are no entries to back up or restore.")
+    return state
+
+
+def summarize(files: Files, path: Path, place: Path, report: Report = ignore_progress) -> Summary:
     """Verify a backup by reading it from disk rather than the page cache, and return its summary.
 
-    `place` and `report` are passed to State. Raises BadRecord, ForeignLogError or OSError.
+    `place` and `report` are passed to `state_to_write`. Raises BadRecord, ForeignLogError or OSError.
     """
     fd = files.open_read(path)
     try:
@@ -116,7 +76,7 @@ def summarize(files: Files, path: Path, place: Path, report: Report = _ignore_pr
     finally:
         files.close(fd)
     source = read_backup(files, path)
-    preamble, entries = split_preamble(State(files, source, place, report=report).entries())
+    preamble, entries = split_preamble(state_to_write(files, source, place, report=report).entries())
     keys, digest = digest_of_log(entries)
     log = (source.begin.seq + 1, source.end.seq) if source.has_log else None
     cluster = first_identity(preamble), last_membership(preamble), settings_in(preamble)
@@ -124,10 +84,10 @@ def summarize(files: Files, path: Path, place: Path, report: Report = _ignore_pr
 
 
 def write_backup(
-    files: Files, path: Path, source: LogSource, *, with_log: bool, report: Report = _ignore_progress
+    files: Files, path: Path, source: History, *, with_log: bool, report: Report = ignore_progress
 ) -> None:
-    """Write and fsync a backup at `path`, which should be a temporary name. Raises the same errors as State."""
-    state = None if with_log else State(files, source, path, report=report)
+    """Write and fsync a backup at `path`, which should be a temporary name. Raises the errors of `state_to_write`."""
+    state = None if with_log else state_to_write(files, source, path, report=report)
     fd = files.create(path)
     try:
         if state is not None:
@@ -149,18 +109,18 @@ def write_initial_checkpoint(
     files: Files,
     directory: Path,
     cluster_id: str,
-    source: LogSource,
+    source: History,
     until_seq: int,
-    report: Report = _ignore_progress,
+    report: Report = ignore_progress,
     users: Mapping[bytes, bytes] | None = None,
 ) -> Summary:
     """Write the first checkpoint of a restored data directory, and verify it. `users` replace those at `until_seq`.
 
-    Raises the same errors as State, and BadRecord if the checkpoint does not read back correctly.
+    Raises the same errors as `state_to_write`, and BadRecord if the checkpoint does not read back correctly.
     """
     place = directory / CHECKPOINTS
     make_directories(files, place)
-    state = State(files, source, place / "restore", until_seq, report)
+    state = state_to_write(files, source, place / "restore", until_seq, report)
     return write_first_state(files, directory, cluster_id, state, state.entries(), users)
 
 

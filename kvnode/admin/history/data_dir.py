@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvnode.admin.history.source import IndexedRecords, LogSource, membership_after
+from kvnode.admin.history.history import History, IndexedRecords, membership_after
 from kvnode.log.checkpoint import (
     RECEIVED,
     WHOLE,
@@ -45,10 +45,10 @@ class NoStateError(LogError):
 
 
 @dataclass(frozen=True, slots=True)
-class DirectoryScan:
-    """The usable contents of a data directory.
+class DirectoryScan(History):
+    """The history in a data directory, and what else the directory shows.
 
-    `source` ends at the first gap. `why` is a phrase that describes the gap, or "" if the log ends normally.
+    The history ends at the first gap. `why` is a phrase that describes the gap, or "" if the log ends normally.
     `known_seq` is the highest seq that any file shows to have existed. Entries up to `commit_seq` are known to be
     committed.
 
@@ -56,7 +56,6 @@ class DirectoryScan:
     the right to vote, which implies that it had not lost any data. A learner or a removed member may have it too.
     """
 
-    source: LogSource
     why: str
     known_seq: int
     commit_seq: int
@@ -66,7 +65,7 @@ class DirectoryScan:
     restored_from: str
     """The origin in the node metadata, or "" if none is recorded."""
     why_no_older: str
-    """The gap that keeps `source` from starting earlier although that was requested, or ""."""
+    """The gap that keeps the history from starting earlier although that was requested, or ""."""
 
 
 def scan_directory(
@@ -79,7 +78,7 @@ def scan_directory(
 ) -> DirectoryScan:
     """Scan a data directory and return its usable contents.
 
-    The source starts at the newest checkpoint at or before `until_seq`. With `from_oldest`, it starts at the oldest
+    The history starts at the newest checkpoint at or before `until_seq`. With `from_oldest`, it starts at the oldest
     point from which the log reaches the same end. Raises NoStateError if there is no starting point, or OSError.
     """
     notes = MetadataFiles(files, directory)
@@ -109,26 +108,24 @@ def scan_directory(
     end = _end(origin, runs)
     begin_ms = origin.checkpoint.time_ms if origin.checkpoint else 0
     return DirectoryScan(
-        LogSource(
-            directory,
-            whose[0],
-            origin.base,
-            begin_ms,
-            end,
-            _last_time_ms(files, runs, begin_ms),
-            sum(run.end - run.start for run in runs) + (origin.checkpoint.size if origin.checkpoint else 0),
-            has_log=True,
-            state=None if origin.checkpoint is None else StoredState(files, origin.checkpoint.path),
-            records=IndexedRecords(lambda seq: read_records(files, runs, seq)),
-        ),
-        _why(found, end),
-        max(end.seq, found.last_seq, found.layout.commit_seq, notes.mark.seq if notes.mark else 0),
-        min(end.seq, max(origin.base.seq, found.layout.commit_seq)),
-        whose[1],
-        read_membership(files, found, runs),
-        notes.identity is not None and notes.identity.may_vote,
-        notes.identity.origin if notes.identity else "",
-        why_no_older,
+        directory,
+        whose[0],
+        origin.base,
+        begin_ms,
+        end,
+        _last_time_ms(files, runs, begin_ms),
+        sum(run.end - run.start for run in runs) + (origin.checkpoint.size if origin.checkpoint else 0),
+        has_log=True,
+        state=None if origin.checkpoint is None else StoredState(files, origin.checkpoint.path),
+        records=IndexedRecords(lambda seq: read_records(files, runs, seq)),
+        why=_why(found, end),
+        known_seq=max(end.seq, found.last_seq, found.layout.commit_seq, notes.mark.seq if notes.mark else 0),
+        commit_seq=min(end.seq, max(origin.base.seq, found.layout.commit_seq)),
+        node_id=whose[1],
+        membership=read_membership(files, found, runs),
+        may_vote=notes.identity is not None and notes.identity.may_vote,
+        restored_from=notes.identity.origin if notes.identity else "",
+        why_no_older=why_no_older,
     )
 
 

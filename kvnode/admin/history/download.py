@@ -18,7 +18,7 @@ from kvnode.admin.fetching.errors import (
 )
 from kvnode.admin.fetching.fetcher import LogFetcher, Transport
 from kvnode.admin.history.backup_file import BackupWriter
-from kvnode.admin.history.source import LogSource, end_of
+from kvnode.admin.history.history import History, end_of
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import BadRecord, Record, split, why_not_next
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
@@ -72,10 +72,10 @@ def fetch_backup(
     raise FetchError(reason)
 
 
-def empty_source(cluster_id: str) -> LogSource:
+def empty_source(cluster_id: str) -> History:
     """Return a source for the empty state before the first entry."""
     about = BEGINNING, 0, BEGINNING, 0, 0
-    return LogSource(Path(), cluster_id, *about, has_log=False, state=None, records=lambda: iter(()))
+    return History(Path(), cluster_id, *about, has_log=False, state=None, records=lambda: iter(()))
 
 
 def _fetch_state(

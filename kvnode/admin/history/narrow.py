@@ -1,27 +1,21 @@
-"""Reduces a source to a few keys, so that replaying it builds no other values.
+"""The filters with which `History.narrowed` reduces a history to a few keys, so that a replay builds no other values.
 
 An effect depends only on its own key, except that RENAME takes the value of another one. The result therefore also has
 each key that was renamed to a wanted one, directly or in several steps. Only then is the log read a second time.
-
-The reduced state and log are stored in two temporary files, both in the format of a checkpoint.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Sequence
-from dataclasses import replace
-from functools import partial
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from itertools import chain
-from pathlib import Path
 
 import msgpack
 
-from kvnode.admin.history.source import IndexedRecords, LogSource, end_of
-from kvnode.log.checkpoint import PREAMBLE, StoredState, place_of, write_state
-from kvnode.log.files import REAL, file_size
-from kvnode.log.record import SEQ_MAX, Record
+from kvnode.log.checkpoint import PREAMBLE, StoredState, place_of
+from kvnode.log.record import Record
 from kvnode.packing import Packing
 from kvnode.store.database import DATABASES
 from kvnode.store.effects import Entry
@@ -37,47 +31,26 @@ EMPTY: Entry = ("TX", ())
 """Takes the place of an entry that is left out, so that the others keep their seqs."""
 
 
-def narrowed(
-    source: LogSource,
-    place: Path,
-    *,
-    pattern: bytes | None = None,
-    names: Collection[Name] | None = None,
-    until_seq: int = SEQ_MAX,
-) -> LogSource:
-    """Return a source with the same history up to `until_seq` for the keys among `names` that match `pattern`.
+@dataclass(frozen=True, slots=True)
+class Keys:
+    """The keys among `names` that match `pattern`. None sets no limit."""
 
-    It may have other keys too, whose values may be wrong, and may end with the record of `until_seq`. Its records keep
-    their positions and times, and all effects without a key except messages. Their `raw` bytes can be searched for a
-    verb or a key, but are not a frame.
+    pattern: bytes | None = None
+    names: Collection[Name] | None = None
 
-    Temporary files are named `<place>.*.tmp`, and the caller must delete them. Raises BadRecord or OSError.
-    """
-    if pattern in (None, b"*") and names is None:
-        return source
-    selection = _Selection(b"*" if pattern is None else pattern, names)
-    rows = _Rows(source, selection, until_seq)
-    log = _store(source, Path(f"{place}.log.tmp"), rows)
-    if selection.lacks_a_renamed_key:
-        if len(selection.renames) > RENAMES_MAX:
-            return source
-        selection.add_renamed_keys()
-        log = _store(source, log.path, rows)
-    state = _store(source, Path(f"{place}.state.tmp"), selection.in_state(source.state) if source.state else ())
-    return replace(
-        source,
-        end=rows.end,
-        end_ms=rows.end_ms,
-        size=file_size(REAL, state.path) + file_size(REAL, log.path),
-        state=state,
-        records=IndexedRecords(partial(_records_after, log)),
-    )
+    @property
+    def are_all(self) -> bool:
+        return self.pattern in (None, b"*") and self.names is None
 
 
-class _Selection:
+ALL_KEYS = Keys()
+
+
+class Selection:
     """The keys to keep. `renames` has the database, source and target of each RENAME of another key seen so far."""
 
-    def __init__(self, pattern: bytes, names: Collection[Name] | None) -> None:
+    def __init__(self, keys: Keys) -> None:
+        pattern, names = b"*" if keys.pattern is None else keys.pattern, keys.names
         self.renames: set[tuple[int, bytes, bytes]] = set()
         self.lacks_a_renamed_key = False
         self._matches = matcher(pattern)
@@ -128,8 +101,12 @@ class _Selection:
     def _note_rename(self, db: int, source: bytes, target: bytes) -> None:
         if self._has(db, target):
             self.lacks_a_renamed_key = True
-        if len(self.renames) <= RENAMES_MAX:
+        if self.has_all_renames:
             self.renames.add((db, source, target))
+
+    @property
+    def has_all_renames(self) -> bool:
+        return len(self.renames) <= RENAMES_MAX
 
     def add_renamed_keys(self) -> None:
         """Safety: A value may reach a kept key through several names, and needs the effects on each of them."""
@@ -144,25 +121,25 @@ class _Selection:
             pending += found
 
 
-class _Rows:
-    """The reduced records, as rows for `_records_after`. After an iteration, `end` and `end_ms` describe the last."""
+class Rows:
+    """The reduced records, as rows for `records_in`. An iteration that stops at `until_seq` sets `last`."""
 
-    def __init__(self, source: LogSource, selection: _Selection, until_seq: int) -> None:
-        self.end, self.end_ms = source.end, source.end_ms
-        self._source, self._selection, self._until_seq = source, selection, until_seq
+    def __init__(self, records: Callable[[], Iterator[Record]], selection: Selection, until_seq: int) -> None:
+        self.last: Record | None = None
+        self._records, self._selection, self._until_seq = records, selection, until_seq
 
     def __iter__(self) -> Iterator[Entry]:
         pack = Packing().pack
-        for record in self._source.records():
+        for record in self._records():
             kept = self._selection.among(record.entries)
             head = record.checksum, record.prev_checksum, record.first_seq, record.term, record.time_ms
             yield "RECORD", pack(kept) if kept else b"", record.last_seq, *head, record.commit_seq
             if record.last_seq >= self._until_seq:
-                self.end, self.end_ms = end_of(record), record.time_ms
+                self.last = record
                 return
 
 
-def _records_after(log: StoredState, seq: int) -> Iterator[Record]:
+def records_in(log: StoredState, seq: int) -> Iterator[Record]:
     for row in chain.from_iterable(log.blocks()):
         _, kept, last_seq, checksum, prev_checksum, first_seq, term, time_ms, commit_seq = row
         if last_seq > seq:
@@ -171,12 +148,3 @@ def _records_after(log: StoredState, seq: int) -> Iterator[Record]:
                 for position, entry in msgpack.unpackb(kept, use_list=False, strict_map_key=False).items():
                     entries[position] = entry
             yield Record(kept, checksum, prev_checksum, first_seq, term, time_ms, commit_seq, entries, None)
-
-
-def _store(source: LogSource, path: Path, entries: Iterable[Entry]) -> StoredState:
-    fd = REAL.create(path)
-    try:
-        write_state(REAL, path, fd, source.cluster_id, source.begin, source.begin_ms, entries)
-    finally:
-        REAL.close(fd)
-    return StoredState(REAL, path)

@@ -5,7 +5,7 @@
     any other directory                                    DataDirectory
     anything else                                          BackupFile, which refuses other files once it is read
 
-A *place* is what the help calls SOURCE. Reading one gives a LogSource: a state and the contiguous records after it. A
+A *place* is what the help calls SOURCE. Reading one gives a History: a state and the contiguous records after it. A
 running cluster is no place, so a tool first saves its log as a backup (backup/create.py), and opens that file.
 
 `kvnode verify` and `inspect-log` must show corrupt parts too, so they go on to a place's `path` or `reader`.
@@ -17,7 +17,7 @@ import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 
 from kvclient.identity import IDENTITY_VARIABLE
@@ -30,9 +30,10 @@ from kvnode.admin.history.archive.reader import ArchiveReader, download_director
 from kvnode.admin.history.archive.stores.opening import is_url, open_store
 from kvnode.admin.history.archive.stores.patient import PatientStore
 from kvnode.admin.history.backup_file import VerifiedBackup
-from kvnode.admin.history.data_dir import DirectoryScan, scan_directory
+from kvnode.admin.history.data_dir import DirectoryScan, NoStateError, scan_directory
+from kvnode.admin.history.history import History, IndexedRecords
+from kvnode.admin.history.point import NEWEST, Point
 from kvnode.admin.history.restore_point import seq_at, seq_in_archive
-from kvnode.admin.history.source import IndexedRecords, LogSource
 from kvnode.admin.paths import path_of
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.system import System
@@ -88,21 +89,13 @@ def _has_objects(folder: Path) -> bool:
     return False
 
 
-@dataclass(frozen=True, slots=True)
-class Reading:
-    """What a place has for one requested point."""
-
-    source: LogSource
-    until_seq: int
-    """The last entry to replay, or SEQ_MAX for all of them. A seq that was requested may lie outside `source`."""
-    scan: DirectoryScan | None = None
-    """What a data directory also shows, such as a gap and how much of its log is committed."""
-
-
 class Place(ABC):
     """Somewhere that past data is kept. Its methods raise Failure, LogError, BadRecord or OSError.
 
     Safety: A place is only read. `str` gives its name for messages."""
+
+    def __init__(self, reporter: Reporter) -> None:
+        self._reporter = reporter
 
     @property
     def absolute(self) -> str:
@@ -110,27 +103,49 @@ class Place(ABC):
         return str(self)
 
     @abstractmethod
-    def read(self, until_seq: int = SEQ_MAX, time_ms: int | None = None) -> Reading:
-        """Read the state at a seq or a time, whichever comes first. The default is the newest state."""
+    def read(self, point: Point = NEWEST) -> History:
+        """Return a history for a point, whose seq is its `until_seq`. Raises NoStateError if all states are later."""
 
-    def read_range(self, first_seq: int, last_seq: int) -> Reading:
+    def read_exactly(self, point: Point) -> History:
+        """Like `read`, but `until_seq` is a seq in the history. Warns if that state may be incomplete."""
+        history = self.read(point)
+        seq = history.end.seq if history.until_seq == SEQ_MAX else history.until_seq
+        self.require(history, seq, seq, f"--until-seq {seq}")
+        if isinstance(history, DirectoryScan):
+            if history.why and seq == history.end.seq:
+                self._reporter.warn(f"{self} ends at seq {seq} because it has a gap: {history.why}")
+            if seq > (commit_seq := history.commit_seq):
+                self._reporter.warn(f"{self} does not show whether its writes after seq {commit_seq} were acknowledged")
+        return replace(history, until_seq=seq)
+
+    def require(self, history: History, first_seq: int, last_seq: int, option: str) -> None:
+        """Raise NoStateError or Refusal unless a history of this place has the states that `option` asks for."""
+        if first_seq < history.begin.seq:
+            raise NoStateError(f"{option} is too early for {self}, which covers {history.extent}.")
+        if last_seq > history.end.seq:
+            why = history.why if isinstance(history, DirectoryScan) else ""
+            gap = why and f" and then has a gap: {why}. Use another member's log"
+            raise Refusal(f"{option} is too late for {self}, which covers {history.extent}{gap}")
+
+    def read_range(self, first_seq: int, last_seq: int) -> History:
         """Read every state from `first_seq` to `last_seq`, as far as the place has them."""
-        return replace(self.read(first_seq), until_seq=last_seq)
+        return replace(self.read(Point(first_seq)), until_seq=last_seq)
 
-    def read_recent(self) -> LogSource:
+    def read_recent(self) -> History:
         """Return the log in which to look for a mistake: all of it, or the last day of an archive."""
-        return self.read().source
+        return self.read()
 
-    def read_newest(self) -> LogSource:
+    def read_newest(self) -> History:
         """Return the newest state that can be read, even if a later one is lost. A restore takes its users from it."""
-        return self.read().source
+        return self.read()
 
 
 class LocalPlace(Place):
     """A file or a directory on this machine."""
 
     def __init__(self, path: Path, reporter: Reporter) -> None:
-        self.path, self._reporter = path, reporter
+        super().__init__(reporter)
+        self.path = path
 
     def __str__(self) -> str:
         return str(self.path)
@@ -139,8 +154,9 @@ class LocalPlace(Place):
     def absolute(self) -> str:
         return str(self.path.resolve())
 
-    def _seq_at(self, until_seq: int, time_ms: int | None) -> int:
-        return until_seq if time_ms is None else seq_at(self.path, time_ms, until_seq, self._reporter)
+    def _seq_at(self, point: Point) -> int:
+        seq = point.until_seq
+        return seq if point.time_ms is None else seq_at(self.path, point.time_ms, seq, self._reporter)
 
 
 class BackupFile(LocalPlace):
@@ -152,14 +168,14 @@ class BackupFile(LocalPlace):
         super().__init__(path, reporter)
         self._verified = verified
 
-    def read(self, until_seq: int = SEQ_MAX, time_ms: int | None = None) -> Reading:
+    def read(self, point: Point = NEWEST) -> History:
         if self._verified is None:
             self._refuse_other_files()
             try:
                 self._verified = VerifiedBackup(REAL, self.path)
             except BadRecord as bad:
                 raise Refusal(f"{self} is corrupt: {bad}. Copy the file again or use another backup") from None
-        return Reading(self._verified.source(self.path), self._seq_at(until_seq, time_ms))
+        return replace(self._verified.source(self.path), until_seq=self._seq_at(point))
 
     def _refuse_other_files(self) -> None:
         """Raise Refusal unless the file is a backup, even a corrupt one."""
@@ -174,18 +190,18 @@ class BackupFile(LocalPlace):
 class DataDirectory(LocalPlace):
     """A node's data directory, or a copy of one. The node may be running."""
 
-    def read(self, until_seq: int = SEQ_MAX, time_ms: int | None = None) -> Reading:
+    def read(self, point: Point = NEWEST) -> History:
         require_data_directory(self.path)
-        scan = self._scan(seq := self._seq_at(until_seq, time_ms))
+        scan = self._scan(seq := self._seq_at(point))
         # If the log has a gap before the requested time, it is restored up to the gap, which is reported.
-        return Reading(scan.source, seq if seq == until_seq else min(seq, scan.source.end.seq), scan)
+        return replace(scan, until_seq=seq if seq == point.until_seq else min(seq, scan.end.seq))
 
-    def read_recent(self) -> LogSource:
+    def read_recent(self) -> History:
         require_data_directory(self.path)
         scan = self._scan(SEQ_MAX, from_oldest=True)
         for why in filter(None, (scan.why_no_older, scan.why)):
             self._reporter.warn(f"only a part of {self} is searched, because it has a gap: {why}")
-        return scan.source
+        return scan
 
     def _scan(self, until_seq: int, *, from_oldest: bool = False) -> DirectoryScan:
         with self._reporter.progress(f"reading {self}") as progress:
@@ -196,16 +212,17 @@ class Archive(Place):
     """One cluster's folder at a location of `kvnode archive`. Reading it downloads only the objects that are needed."""
 
     def __init__(self, reader: ArchiveReader, reporter: Reporter) -> None:
-        self.reader, self._reporter = reader, reporter
+        super().__init__(reporter)
+        self.reader = reader
 
     def __str__(self) -> str:
         return self.reader.location
 
-    def read(self, until_seq: int = SEQ_MAX, time_ms: int | None = None) -> Reading:
-        seq = until_seq if time_ms is None else seq_in_archive(self.reader, time_ms, until_seq)
-        return Reading(self.reader.source(seq), seq)
+    def read(self, point: Point = NEWEST) -> History:
+        seq = point.until_seq if point.time_ms is None else seq_in_archive(self.reader, point.time_ms, point.until_seq)
+        return replace(self.reader.source(seq), until_seq=seq)
 
-    def read_range(self, first_seq: int, last_seq: int) -> Reading:
+    def read_range(self, first_seq: int, last_seq: int) -> History:
         """The records after `first_seq` are streamed."""
         archive = self.reader
         start = archive.source(first_seq)
@@ -221,21 +238,21 @@ class Archive(Place):
         runs = archive.catalog.runs_after(start.end.seq).starting_by(last_seq)
         size, end_ms = start.size + runs.size(), runs[-1].latest_ms if runs else start.end_ms
         source = replace(start, end=RecordEnd(last_seq), end_ms=end_ms, size=size, records=IndexedRecords(seek))
-        return Reading(source, until_seq)
+        return replace(source, until_seq=until_seq)
 
-    def read_recent(self) -> LogSource:
+    def read_recent(self) -> History:
         catalog = self.reader.catalog
         if not (spans := catalog.spans()):
-            return self.read().source
+            return self.read()
         span = spans[-1]
         old_enough = [base.seq for base in catalog.bases if base.time_ms <= span.last_ms - RECENT_MS]
         first_seq = max([span.first_seq, *old_enough])
         for missing in catalog.missing_ranges():
             if missing.last_seq >= first_seq:
                 self._reporter.warn(f"{self}: {missing}")
-        return self.read_range(first_seq, span.last_seq).source
+        return self.read_range(first_seq, span.last_seq)
 
-    def read_newest(self) -> LogSource:
+    def read_newest(self) -> History:
         last_seq, source = self.reader.catalog.last_seq, self.reader.newest_readable()
         if source.end.seq < last_seq:
             self._reporter.warn(f"{self} cannot be read after seq {source.end.seq}; repeat any later changes of users")

@@ -33,7 +33,7 @@ from math import log2
 from kvclient.cluster.node_info import NodeInfo
 from kvnode.admin.history.archive.folder import Folder
 from kvnode.admin.history.archive.names import Base, Run
-from kvnode.admin.history.source import LogSource, end_of, identity_of, settings_in, split_preamble
+from kvnode.admin.history.history import History, end_of, identity_of, settings_in, split_preamble
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import SEQ_MAX
 from kvnode.node.disk_ops import DIFFERS
@@ -128,21 +128,21 @@ def foreign_claim(claims: Iterable[tuple[int, int]], own: Mapping[int, int]) -> 
 # Outlines
 
 
-def outline_of(source: LogSource, until_seq: int = SEQ_MAX) -> Outline:
+def outline_of(source: History, until_seq: int = SEQ_MAX) -> Outline:
     """Outline a source up to a seq, such as the last committed one. It and its reads raise BadRecord or OSError."""
     end = position_at(source, max(source.begin.seq, min(until_seq, source.end.seq)))
     claims = cache(partial(claims_of, source, end.seq))
     return Outline(end, source.cluster_id, identity_of(source), [source.begin], partial(source_has, source), claims)
 
 
-def source_has(source: LogSource, position: RecordEnd) -> bool | None:
+def source_has(source: History, position: RecordEnd) -> bool | None:
     """The LogProbe of a source."""
     if not source.begin.seq <= position.seq <= source.end.seq:
         return None
     return position_at(source, position.seq).checksum == position.checksum
 
 
-def position_at(source: LogSource, seq: int) -> RecordEnd:
+def position_at(source: History, seq: int) -> RecordEnd:
     """Return a seq of a source, with the term and the checksum of the record that contains it."""
     if seq == source.begin.seq:
         return source.begin
@@ -152,7 +152,7 @@ def position_at(source: LogSource, seq: int) -> RecordEnd:
     return RecordEnd(seq, found.term, found.checksum)
 
 
-def claims_of(source: LogSource, until_seq: int = SEQ_MAX) -> dict[int, int]:
+def claims_of(source: History, until_seq: int = SEQ_MAX) -> dict[int, int]:
     """Return the claims that a source has made by a seq."""
     preamble, _ = split_preamble(chain.from_iterable(source.state.blocks() if source.state else ()))
     records = takewhile(lambda record: record.last_seq <= until_seq, source.records())
@@ -160,7 +160,7 @@ def claims_of(source: LogSource, until_seq: int = SEQ_MAX) -> dict[int, int]:
     return parse_claims(settings_in(chain(preamble, logged)).get(CLAIMS, b""))
 
 
-def samples_of(source: LogSource, last: RecordEnd) -> list[RecordEnd]:
+def samples_of(source: History, last: RecordEnd) -> list[RecordEnd]:
     """Choose the positions by which a source can be compared once it is not at hand.
 
     Those are the first of the last term, and up to 32 each time that the distance to `last` halves."""

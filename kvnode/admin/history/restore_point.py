@@ -12,7 +12,7 @@ from kvnode.admin.errors import Refusal
 from kvnode.admin.formatting import moment
 from kvnode.admin.history.archive.reader import ArchiveReader
 from kvnode.admin.history.data_dir import NoStateError
-from kvnode.admin.history.source import LogSource
+from kvnode.admin.history.history import History
 from kvnode.admin.reporter import Reporter
 from kvnode.log.checkpoint import RECEIVED, WHOLE, checkpoint_path, checkpoint_seqs, log_time
 from kvnode.log.directory import segment_paths
@@ -95,7 +95,7 @@ def _timestamps(path: Path, reporter: Reporter) -> Iterator[Timestamp]:
         yield from heapq.merge(checkpoints, ((each.first_seq, each.last_seq, each.time_ms) for each in records))
 
 
-def record_after(source: LogSource, seq: int) -> Record | None:
+def record_after(source: History, seq: int) -> Record | None:
     """Return the record that contains the entry after `seq`, or None if the source has no such entry."""
     if not source.begin.seq <= seq < source.end.seq:
         return None

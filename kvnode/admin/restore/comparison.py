@@ -19,8 +19,8 @@ from kvnode.admin.history.archive.reader import ArchiveReader
 from kvnode.admin.history.archive.stores.opening import is_url, open_store
 from kvnode.admin.history.archive.stores.patient import PatientStore
 from kvnode.admin.history.build import Summary
+from kvnode.admin.history.history import History, identity_of
 from kvnode.admin.history.places import Archive, DataDirectory, Place
-from kvnode.admin.history.source import LogSource, identity_of
 from kvnode.admin.installation.lineage import Lineage
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore import newer_writes
@@ -92,10 +92,10 @@ class Comparison:
         findings = self._findings(plan, self._restored(source, source.end, source.end_ms))
         return [place() for writes, place in findings if writes and writes.continues_source]
 
-    def _restored(self, source: LogSource, end: RecordEnd, time_ms: int) -> Restored:
+    def _restored(self, source: History, end: RecordEnd, time_ms: int) -> Restored:
         return Restored(source.cluster_id, identity_of(source), end, cache(partial(self._claims_of, source)), time_ms)
 
-    def _claims_of(self, source: LogSource) -> dict[int, int]:
+    def _claims_of(self, source: History) -> dict[int, int]:
         """A download may end before the entry with its last term's claim, which an undisputed folder has too."""
         claims = newer_writes.claims_of(source)
         if isinstance(source.path, str) and split_history(source.path)[1] is None:
@@ -150,7 +150,7 @@ class Comparison:
             yield writes, partial(Archive, reader, self.reporter)
 
 
-def _archive_of(source: LogSource) -> OwnArchive | None:
+def _archive_of(source: History) -> OwnArchive | None:
     """Return the location that contains the source's folder, and so those of the clusters that have replaced it."""
     found = re.fullmatch(r"(.+)/[0-9a-f]{32}", split_history(source.path)[0]) if isinstance(source.path, str) else None
     return OwnArchive(None, {**os.environ, VARIABLE: found[1]}) if found else None

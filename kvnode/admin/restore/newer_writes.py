@@ -24,7 +24,7 @@ from kvnode.admin.history.archive.contents import checkpoint_header
 from kvnode.admin.history.archive.reader import ArchiveReader
 from kvnode.admin.history.conflicts import checksum_at
 from kvnode.admin.history.data_dir import DirectoryScan, scan_directory
-from kvnode.admin.history.source import LogSource, identity_of, settings_in, split_preamble
+from kvnode.admin.history.history import History, identity_of, settings_in, split_preamble
 from kvnode.config.members import parse_address
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
@@ -82,7 +82,7 @@ class Restored:
         return any(is_foreign_claim(term, checksum, own) for term, checksum in claims if term <= self.end.term)
 
 
-def claims_of(source: LogSource) -> dict[int, int]:
+def claims_of(source: History) -> dict[int, int]:
     """Return the archivers' claims at the end of a source. Raises BadRecord or OSError."""
     preamble, _ = split_preamble(chain.from_iterable(source.state.blocks() if source.state else ()))
     logged = (entry for record in source.records() for entry in record.entries)
@@ -102,7 +102,7 @@ def shared_seq(restored: Restored, origin: str, lineage: Collection[str]) -> int
     return min(restored_seq(origin), restored.end.seq) if restored.cluster_id in lineage and len(lineage) == 2 else 0
 
 
-def contradicts_origin(source: LogSource, origin: str) -> bool:
+def contradicts_origin(source: History, origin: str) -> bool:
     """Whether a cluster was restored from another history than the source's, as it is if the source is a clone's."""
     start = restored_end(origin)
     return source.begin.seq <= start.seq <= source.end.seq and checksum_at(source, start.seq) != start.checksum
@@ -134,10 +134,10 @@ def in_directory(directory: Path, restored: Restored, lineage: Collection[str]) 
     """A restore must not depend on the old data, so a directory that cannot be read has no writes."""
     with suppress(LogError, BadRecord, OSError):
         scan, where = scan_directory(REAL, directory), str(directory)
-        if restored.is_of(scan.source.cluster_id, identity_of(scan.source)):
+        if restored.is_of(scan.cluster_id, identity_of(scan)):
             if _has_committed_others(scan, restored):
                 return between(where, restored_seq(scan.restored_from), scan.known_seq)
-            return _among(where, scan.source.records(), restored.end, scan.known_seq)
+            return _among(where, scan.records(), restored.end, scan.known_seq)
         since_seq = shared_seq(restored, scan.restored_from, lineage)
         if since_seq and restored_seq(scan.restored_from) > restored.end.seq and _has_committed_others(scan, restored):
             since_seq = 0
@@ -147,7 +147,7 @@ def in_directory(directory: Path, restored: Restored, lineage: Collection[str]) 
 
 def _has_committed_others(scan: DirectoryScan, restored: Restored) -> bool:
     """Whether a directory contradicts the restored state, as it does if the source is a clone's."""
-    log = scan.source
+    log = scan
     end = next((each for each in (restored.end, *reversed(restored.samples)) if each.seq <= scan.commit_seq), None)
     if end is None:
         return False
@@ -164,7 +164,7 @@ def in_archive(archive: ArchiveReader, restored: Restored, commit_seq: int) -> N
 
 
 def on_member(
-    connector: Connector, address: str, node: NodeInfo, source: LogSource, restored: Restored, commit_seq: int
+    connector: Connector, address: str, node: NodeInfo, source: History, restored: Restored, commit_seq: int
 ) -> NewerWrites | None:
     """The node is of the source's cluster. Its log may differ from the source after that one's `commit_seq`."""
     where, seq = f"member {node.node}", max(min(commit_seq, node.applied_seq), source.begin.seq)

@@ -12,7 +12,8 @@ from pathlib import Path
 
 from kvnode.admin.errors import Refusal
 from kvnode.admin.history.build import Summary, write_initial_checkpoint
-from kvnode.admin.history.source import LogSource, end_of, identity_of
+from kvnode.admin.history.history import History, end_of, identity_of
+from kvnode.admin.history.point import NEWEST
 from kvnode.admin.installation.lineage import Lineage
 from kvnode.admin.restore.bootstrap import origin_of
 from kvnode.admin.restore.comparison import Comparison
@@ -73,7 +74,7 @@ def prepare(
     return made
 
 
-def _samples_of(source: LogSource, last: RecordEnd) -> list[list[int]]:
+def _samples_of(source: History, last: RecordEnd) -> list[list[int]]:
     """Take the first record of the last term, and up to 32 each time that the distance to `last` halves."""
     found: dict[tuple[bool, int], list[int]] = {}
     for end in chain([source.begin], map(end_of, source.records())):
@@ -86,7 +87,7 @@ def _samples_of(source: LogSource, last: RecordEnd) -> list[list[int]]:
 
 def _plan(request: RestoreRequest, comparison: Comparison) -> Plan:
     lineage, reporter = comparison.lineage, comparison.reporter
-    plan = plan_restore(request.sources, "", request.until_seq, request.time_ms, reporter)
+    plan = plan_restore(request.sources, "", request.point, reporter)
     source = plan.source
     if lineage.identities and not (request.other_cluster or lineage.has(source.cluster_id, identity_of(source))):
         raise Refusal(
@@ -94,7 +95,7 @@ def _plan(request: RestoreRequest, comparison: Comparison) -> Plan:
             "pass --other-cluster"
         )
     if request.newest and (places := comparison.newer_places(plan)):
-        return plan_restore([*request.sources, *places], "", None, None, reporter)
+        return plan_restore([*request.sources, *places], "", NEWEST, reporter)
     return plan
 
 

@@ -13,9 +13,10 @@ from kvnode.admin.formatting import moment
 from kvnode.admin.history.build import Summary, write_initial_checkpoint
 from kvnode.admin.history.conflicts import choose_source, committed_seq, latest
 from kvnode.admin.history.data_dir import DirectoryScan, NoStateError
-from kvnode.admin.history.places import Place, Reading
+from kvnode.admin.history.history import History, identity_of, membership_after, users_of
+from kvnode.admin.history.places import Place
+from kvnode.admin.history.point import Point
 from kvnode.admin.history.restore_point import record_after
-from kvnode.admin.history.source import LogSource, identity_of, membership_after, users_of
 from kvnode.admin.logged_members import why_no_voter
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.bootstrap import create_member, require_empty_directory
@@ -36,8 +37,7 @@ class RestoreRequest:
     """The options of a restore of a whole cluster. `members` is empty if all current ones are meant."""
 
     sources: Sequence[Place]
-    until_seq: int | None
-    time_ms: int | None
+    point: Point
     members: Sequence[str]
     is_quorum_lost: bool
     again: bool
@@ -49,7 +49,7 @@ class RestoreRequest:
 class Plan:
     """What a restore will write."""
 
-    source: LogSource
+    source: History
     until_seq: int
     """The last entry to restore, or SEQ_MAX for all of them."""
     left_out: Record | None
@@ -94,28 +94,25 @@ def new_member(config: Config) -> Identity:
     return Identity(cluster_id(config.member_ids, config.cluster_name), config.id, config.member_ids, may_vote=False)
 
 
-def plan_restore(
-    places: Sequence[Place], new_id: str, until_seq: int | None, time_ms: int | None, reporter: Reporter
-) -> Plan:
+def plan_restore(places: Sequence[Place], new_id: str, point: Point, reporter: Reporter) -> Plan:
     """Choose the source and the restore point. Raises Refusal, or Failure if a source changes while it is read."""
     with _reading(places[0]):
-        readings = _read_usable(places, until_seq or SEQ_MAX, time_ms, reporter)
-        best = choose_source(readings, new_id)
-        reading = next(each for each in readings if each.source is best)
-        seq = reading.until_seq
+        histories = _read_usable(places, point, reporter)
+        best = choose_source(histories, new_id)
+        seq = best.until_seq
         left_out = record_after(best, seq)
-        copies = tuple(each.scan for each in readings if each.scan)
+        copies = tuple(each for each in histories if isinstance(each, DirectoryScan))
         users = None if seq == SEQ_MAX else _newest_users(places, best)
-        return Plan(best, seq, left_out, copies, _old_membership(best, copies), users, committed_seq(reading))
+        return Plan(best, seq, left_out, copies, _old_membership(best, copies), users, committed_seq(best))
 
 
-def _read_usable(places: Sequence[Place], until_seq: int, time_ms: int | None, reporter: Reporter) -> list[Reading]:
+def _read_usable(places: Sequence[Place], point: Point, reporter: Reporter) -> list[History]:
     """Read all places, skipping those without a restorable state. Raises NoStateError if none has one."""
-    found: list[Reading] = []
+    found: list[History] = []
     errors: list[NoStateError] = []
     for place in places:
         try:
-            found.append(place.read(until_seq, time_ms))
+            found.append(place.read(point))
         except NoStateError as error:
             errors.append(error)
     if not found:
@@ -125,7 +122,7 @@ def _read_usable(places: Sequence[Place], until_seq: int, time_ms: int | None, r
     return found
 
 
-def _newest_users(places: Sequence[Place], best: LogSource) -> dict[bytes, bytes]:
+def _newest_users(places: Sequence[Place], best: History) -> dict[bytes, bytes]:
     """Safety: Going back in time must not revive a password or a right that has been revoked.
 
     The sources are read again, because the newest state may follow a gap, or be in one that lacks the restore point."""
@@ -150,13 +147,13 @@ def _reading(path: Place | Path) -> Iterator[None]:
         raise Refusal(f"cannot read {error.filename or path}: {error.strerror or error}") from None
 
 
-def _old_membership(best: LogSource, copies: Sequence[DirectoryScan]) -> Membership:
+def _old_membership(best: History, copies: Sequence[DirectoryScan]) -> Membership:
     """Return the members at the end of the most up-to-date source.
 
     Safety: As in an election, its last change counts even if it is not known to be committed. A quorum of the voters
     before that change could have missed the next change, and every write since.
     """
-    logged = next((copy.membership for copy in copies if copy.source is best), None)
+    logged = best.membership if isinstance(best, DirectoryScan) else None
     if logged is None and copies:
         logged = membership_after(best.state, best.records())
     if logged is not None and logged.voters:
@@ -205,7 +202,7 @@ def possible_losses(plan: Plan) -> Iterator[str]:
             "`kvnode backup`"
         )
         return
-    agreed_seq = max((copy.commit_seq for copy in copies if copy.source is source), default=seq)
+    agreed_seq = source.commit_seq if isinstance(source, DirectoryScan) else seq
     here = {copy.node_id for copy in copies}
     absent = ", ".join(sorted(voters - here)) if voters else "other members"
     reasons = [f"no copy of {absent} was given"] if absent else []

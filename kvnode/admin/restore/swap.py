@@ -85,7 +85,7 @@ def _left_out(kept: Path, place: Path, new: NewCluster) -> str:
         new.source_id,
         new.source_identity,
         restored_end(new.origin),
-        lambda: claims_of(scan_directory(REAL, place).source),
+        lambda: claims_of(scan_directory(REAL, place)),
         samples=[RecordEnd(*each) for each in new.samples],
     )
     writes = in_directory(kept, restored, new.replaces) if new.source_id else None
@@ -181,7 +181,7 @@ def _was_started_empty(directory: Path, new: NewCluster) -> bool:
 def _refuse_later_entries(directory: Path, new: NewCluster) -> None:
     """Safety: The quorum may have returned and acknowledged writes since the survivors were read."""
     with suppress(NoStateError):
-        end = scan_directory(REAL, directory).source.end
+        end = scan_directory(REAL, directory).end
         if (end.term, end.seq) > (new.term, new.seq):
             raise Refusal(
                 f"{directory} has newer entries (up to seq {end.seq}) than this restore (seq {new.seq}). Nothing was "

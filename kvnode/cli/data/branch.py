@@ -98,11 +98,11 @@ def branch(
     from kvnode.admin.branch.folder import start_command, temporary_folder
     from kvnode.admin.branch.snapshot import RunningCluster
     from kvnode.cli.data.branch_report import describe_branch
-    from kvnode.cli.data.points import parse_until
+    from kvnode.cli.data.points import parse_point_or_age
     from kvnode.local.branch import choose_ports
 
     _check_options(source, data, names_cluster=bool(nodes or cluster or file))
-    wanted = parse_until(until_seq, until_time)
+    point = parse_point_or_age(until_seq, until_time)
     if command:
         _check_command(command[0])
     with interruptible("the branch is not running"), ExitStack() as stack:
@@ -111,7 +111,7 @@ def branch(
         origin = RunningCluster.find(*find_addresses(connect, cluster, file, nodes)) if source is None else source
         member = choose_ports(port, () if isinstance(origin, str) else origin.members, stack)
         folder = stack.enter_context(temporary_folder()) if data is None else path_of(data)
-        made = build_branch(BranchRequest(origin, folder, wanted, shift_expiry), current_system(), REPORTER)
+        made = build_branch(BranchRequest(origin, folder, point, shift_expiry), current_system(), REPORTER)
         echo("\n".join(describe_branch(made)), err=True)
         if data is not None:
             echo(f"To start it again later: {start_command(folder, member.client_port)}", err=True)

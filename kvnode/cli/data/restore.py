@@ -121,6 +121,7 @@ def restore(
     from kvnode.admin.history.places import LocalPlace
     from kvnode.admin.restore.restore import RestoreRequest, refuse_import_files, writing
     from kvnode.admin.restore.restore_file import NAME, is_restore_file
+    from kvnode.cli.data.points import parse_point
     from kvnode.cli.places import place_of
 
     if survivors is not None and members is not None:
@@ -135,7 +136,7 @@ def restore(
     paths = [each.path for each in places if isinstance(each, LocalPlace)]
     refuse_import_files(paths)
     request = RestoreRequest(
-        places, until_seq, _parse_time(until_time), ids, bool(survivors), again, other_cluster, newest
+        places, parse_point(until_seq, until_time), ids, bool(survivors), again, other_cluster, newest
     )
     is_prepared = "-" in sources or any(map(is_restore_file, paths)) or (undo and not sources)
     if is_prepared and (len(places) > 1 or until_seq or until_time or ids or again or newest):
@@ -175,15 +176,6 @@ def _parse_ids(option: str, text: str | None) -> list[str]:
     if text is not None and not ids:
         raise Refusal(f"{option}: expected member ids, such as A,B")
     return ids
-
-
-def _parse_time(text: str | None) -> int | None:
-    from kvnode.cli.timestamps import parse_moment
-
-    try:
-        return None if text is None else parse_moment(text)
-    except ValueError as error:
-        raise Refusal(f"--until-time: {error}") from None
 
 
 def _find_cluster(
@@ -235,7 +227,7 @@ def _restore_cluster(cluster: AdminHost | LocalCluster, request: RestoreRequest,
 
     def review(made: Prepared) -> None:
         heading = f"{cluster.file}: the new cluster {made.new.name}, with {', '.join(made.new.member_ids)}"
-        print_report(heading, made.plan, made.state, request.time_ms, is_quorum_lost=request.is_quorum_lost)
+        print_report(heading, made.plan, made.state, request.point.time_ms, is_quorum_lost=request.is_quorum_lost)
         if made.is_repeated:
             warn("this repeats the last restore, so members that have it keep their data. To start over, pass --again")
         print_newer_writes(made.newer, request, made.new.seq)
@@ -280,11 +272,11 @@ def _restore_named_member(request: RestoreRequest, sources: Sequence[str], optio
     again = [*named, *(str(word) for item in given.items() if item[1] is not None for word in item)]
     config = load(options, os.environ, file, warn)
     identity = new_member(config)
-    plan = plan_restore(request.sources, identity.cluster_id, request.until_seq, request.time_ms, REPORTER)
+    plan = plan_restore(request.sources, identity.cluster_id, request.point, REPORTER)
     with Bar("restoring", plan.source.size) as bar:
         summary = restore_member(plan, config.data, replace(identity, former_ids=(plan.source.cluster_id,)), bar.add)
     heading = f"{config.data}: member {config.id} of the new cluster {config.cluster_name!r}"
-    print_report(heading, plan, summary, request.time_ms)
+    print_report(heading, plan, summary, request.point.time_ms)
     if plan.until_seq != SEQ_MAX or isinstance(plan.source.path, str):
         # The other members get the seq, because a time may be read differently there, and an archive may grow.
         again += ["--until-seq", str(summary.end.seq)]

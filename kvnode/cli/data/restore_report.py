@@ -10,6 +10,7 @@ from kvclient.cli.terminal import echo
 from kvnode.admin.formatting import count, moment, user_names
 from kvnode.admin.history.build import Summary
 from kvnode.admin.history.data_dir import DirectoryScan
+from kvnode.admin.history.point import NEWEST
 from kvnode.admin.restore.newer_writes import NewerWrites
 from kvnode.admin.restore.restore import Plan, RestoreRequest, possible_losses
 from kvnode.admin.restore.restore_file import NAME
@@ -49,7 +50,7 @@ def print_newer_writes(newer: Sequence[NewerWrites], request: RestoreRequest, se
     """`seq` is that of the restored state."""
     for writes in newer:
         warn(str(writes))
-    has_point = request.until_seq is not None or request.time_ms is not None
+    has_point = request.point != NEWEST
     if not has_point and any(writes.continues_source for writes in newer):
         first = "stop the applications, and " if request.newest else ""
         echo(f"To keep them, {first}run this instead:\n  {running_command(newest=True)}", err=True)
@@ -65,7 +66,7 @@ def print_newer_writes(newer: Sequence[NewerWrites], request: RestoreRequest, se
 
 
 def _describe_copy(copy: DirectoryScan) -> str:
-    source = copy.source
+    source = copy
     why = f", followed by a gap: {copy.why}" if copy.why else ""
     return f"{source.path}: node {copy.node_id}, up to seq {source.end.seq} ({moment(source.end_ms)}){why}"
 

@@ -8,8 +8,8 @@ from itertools import groupby
 from pathlib import Path
 
 from kvnode.admin.formatting import count
-from kvnode.admin.history.source import split_preamble
-from kvnode.admin.history.state_at import state_at
+from kvnode.admin.history.history import split_preamble
+from kvnode.admin.history.listed_log import entries_at
 from kvnode.admin.logged_members import last_membership, membership_object, membership_text
 from kvnode.cli.inspect_log.entries import escape
 from kvnode.cli.inspect_log.key_view import key_line, key_object
@@ -28,7 +28,7 @@ def show_state(data: Path, seq: int, key: bytes | None, db: int | None, *, as_js
         raise LogError(f"{data} is a single log file; --state-at needs a data directory or a backup.")
     found, width = 0, terminal_width()
     with tempfile.TemporaryDirectory(prefix="kvnode-state-") as place, Bar("reading", log.size) as bar:
-        time_ms, state = state_at(log, seq, Path(place) / "log", bar, key)
+        time_ms, state = entries_at(log, seq, Path(place) / "log", bar, key)
         preamble, entries = split_preamble(state)
         membership = last_membership(preamble)
         if only_members:

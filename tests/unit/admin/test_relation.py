@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from kvnode.admin.fetching.client_port import ClientPortTransport
+from kvnode.admin.history.history import History, end_of
 from kvnode.admin.history.relation import (
     Outline,
     Relation,
@@ -14,7 +15,6 @@ from kvnode.admin.history.relation import (
     relate,
     samples_of,
 )
-from kvnode.admin.history.source import LogSource, end_of
 from kvnode.config.members import parse_address
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import encode
@@ -36,7 +36,7 @@ def source(text):
         entry = claim if "!" in word else ["SET", b"k", word.encode()]
         records.append(encode(last.checksum, last.seq + 1, int(word[0]), 0, last.seq, [entry]))
         last = end_of(records[-1])
-    return LogSource("test", "id", begin, 0, last, 0, 0, has_log=True, state=None, records=lambda: iter(records))
+    return History("test", "id", begin, 0, last, 0, 0, has_log=True, state=None, records=lambda: iter(records))
 
 
 def check(a, b, name):

@@ -119,7 +119,7 @@ def test_earliest_restorable_point_matches_restore_and_survives_a_restart(count)
         assert (seq, time_ms) == (1, host.records[0].time_ms)
     else:
         assert seq == host.log.base.seq, "all of the retained log is restorable"
-        assert scan_directory(host.disk, DIRECTORY, seq).source.begin_ms == time_ms
+        assert scan_directory(host.disk, DIRECTORY, seq).begin_ms == time_ms
         with pytest.raises(NoStateError):
             scan_directory(host.disk, DIRECTORY, seq - 1)
     restart(cluster)

@@ -19,7 +19,7 @@ from kvnode.admin.history.archive.histories import OVERLAPS_MAX, Histories, Seve
 from kvnode.admin.history.archive.names import Base, Point
 from kvnode.admin.history.archive.stores.store import Store
 from kvnode.admin.history.backup_file import BackupWriter, read_backup
-from kvnode.admin.history.source import LogSource
+from kvnode.admin.history.history import History
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.system import System
 from kvnode.log.directory import LOCK
@@ -191,11 +191,11 @@ class ArchiveReader:
 
     # States
 
-    def source(self, until_seq: int = SEQ_MAX) -> LogSource:
+    def source(self, until_seq: int = SEQ_MAX) -> History:
         """Return a source that reaches `until_seq`, and has the following entry if the archive does."""
         return replace(read_backup(REAL, self.download(until_seq)), path=self.location)
 
-    def newest_readable(self) -> LogSource:
+    def newest_readable(self) -> History:
         """Return the newest state that missing or corrupt objects do not affect."""
         while True:
             seq = spans[-1].last_seq if (spans := self.catalog.spans()) else SEQ_MAX

@@ -14,7 +14,7 @@ from enum import Enum, auto
 from heapq import heappop, heappush
 from itertools import chain
 
-from kvnode.admin.history.source import LogSource
+from kvnode.admin.history.history import History
 from kvnode.admin.recover.finding.removals import (
     BULK,
     Effects,
@@ -102,7 +102,7 @@ class Deletion:
         )
 
 
-def flush_seqs(source: LogSource, scope: Scope) -> Iterator[int]:
+def flush_seqs(source: History, scope: Scope) -> Iterator[int]:
     for record in source.records():
         if b"FLUSH" in record.raw:
             for seq, entry in enumerate(record.entries, record.first_seq):
@@ -116,7 +116,7 @@ def _flush_name(flushed: set[int], scope: Scope) -> str:
     return "FLUSHALL" if len(flushed) == DATABASES else f"FLUSHDB of database {', '.join(map(str, sorted(flushed)))}"
 
 
-def recent_deletions(source: LogSource, scope: Scope, report: Callable[[int], None]) -> tuple[list[Deletion], int]:
+def recent_deletions(source: History, scope: Scope, report: Callable[[int], None]) -> tuple[list[Deletion], int]:
     """Return the latest deletions of each size in log order, and the number of those that are left out."""
     latest: dict[tuple[bool, ...], list[Deletion]] = {}
     total = 0
@@ -161,7 +161,7 @@ class _Burst:
 class _Finder:
     """One pass over a log."""
 
-    def __init__(self, source: LogSource, scope: Scope) -> None:
+    def __init__(self, source: History, scope: Scope) -> None:
         self._source, self._scope = source, scope
         self._sketch = Sketch(source.end_ms)
         self._bursts: dict[tuple[Kind, bytes | None], _Burst] = {}

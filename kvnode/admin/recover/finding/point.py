@@ -6,11 +6,10 @@ from collections import deque
 from dataclasses import dataclass
 from functools import cache, cached_property
 
-from kvnode.admin.errors import Refusal
-from kvnode.admin.formatting import moment
 from kvnode.admin.history.data_dir import NoStateError
+from kvnode.admin.history.history import History
 from kvnode.admin.history.places import Place
-from kvnode.admin.history.source import LogSource
+from kvnode.admin.history.point import Point
 from kvnode.admin.recover.finding.deletions import flush_seqs
 from kvnode.admin.recover.finding.selection import DELETIONS_ONLY, EVICTED, Scope, Undone
 from kvnode.admin.reporter import Reporter
@@ -18,21 +17,18 @@ from kvnode.log.record import SEQ_MAX
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
-    """A point as the operator gave it. At most one field is set, and none means the end of the source."""
+class Wanted(Point):
+    """A point as the operator gave it, or the entries to undo. At most one field is set."""
 
-    seq: int | None = None
-    time_ms: int | None = None
-    age_ms: int | None = None
     undone: Undone | None = None
     is_last_flush: bool = False
 
 
 @dataclass(frozen=True)
-class Point:
+class RecoveryPoint:
     """The keys as they were at `seq`, or only what the entries `undone` have removed. Those start right after `seq`."""
 
-    source: LogSource
+    source: History
     seq: int
     undone: Undone | None
 
@@ -51,7 +47,7 @@ class Point:
 
 
 def wanted_by(option: str) -> Wanted:
-    """The reverse of `Point.option`. Other text stands for no point."""
+    """The reverse of `RecoveryPoint.option`. Other text stands for no point."""
     flag, _, text = option.removesuffix(DELETIONS_ONLY).removesuffix(EVICTED).partition(" ")
     undone = Undone.parse(text, deletions_only=option.endswith(DELETIONS_ONLY), evicted=option.endswith(EVICTED))
     return Wanted(seq=undone.first_seq) if undone and flag == "--until-seq" else Wanted(undone=undone)
@@ -64,37 +60,21 @@ def undone_by(option: str) -> Undone:
     return wanted.undone or Undone((range((wanted.seq or 0) + 1, SEQ_MAX),))
 
 
-def find_point(place: Place, wanted: Wanted, scope: Scope, reporter: Reporter) -> Point:
-    """`wanted` must have no age. Raises NoStateError if the point may precede the source."""
-    undone, scan = wanted.undone, None
+def find_point(place: Place, wanted: Wanted, scope: Scope, reporter: Reporter) -> RecoveryPoint:
+    """Read what `wanted` needs, which must have no age. Raises NoStateError if the point may precede the source."""
     if wanted.is_last_flush:
         source = place.read_recent()
         if not (latest := deque(flush_seqs(source, scope), 2)):
-            raise NoStateError(f"{place} has no flush from {extent(source)}.")
+            raise NoStateError(f"{place} has no flush from {source.extent}.")
         seq = latest.pop()
         if latest:
             reporter.warn(f"this undoes only the flush at seq {seq}; for the one before it, use --undo {latest[0]}")
         undone = Undone((range(seq, seq + 1),))
+    elif wanted.undone:
+        undone = wanted.undone
+        source = place.read_range(undone.first_seq - 1, undone.last_seq)
     else:
-        if undone:
-            found = place.read_range(undone.first_seq - 1, undone.last_seq)
-        else:
-            found = place.read(wanted.seq or SEQ_MAX, wanted.time_ms)
-        source, seq, scan = found.source, found.until_seq, found.scan
-    point = Point(source, undone.first_seq - 1 if undone else source.end.seq if seq == SEQ_MAX else seq, undone)
-    if point.seq < source.begin.seq:
-        raise NoStateError(f"{point.option} is too early for {place}, which covers {extent(source)}.")
-    if point.last_seq > source.end.seq:
-        gap = f" and then has a gap: {scan.why}. Use another member's log" if scan and scan.why else ""
-        raise Refusal(f"{point.option} is too late for {place}, which covers {extent(source)}{gap}")
-    if scan and not undone:
-        if scan.why and point.seq == source.end.seq:
-            reporter.warn(f"{place} ends at seq {point.seq} because it has a gap: {scan.why}")
-        if point.seq > scan.commit_seq:
-            reporter.warn(f"{place} does not show whether its writes after seq {scan.commit_seq} were acknowledged")
-    return point
-
-
-def extent(source: LogSource) -> str:
-    start = f"seq {source.begin.seq} ({moment(source.begin_ms)})" if source.begin.seq else "the cluster's start"
-    return f"{start} to seq {source.end.seq} ({moment(source.end_ms)})"
+        source = place.read_exactly(wanted)
+        return RecoveryPoint(source, source.until_seq, None)
+    place.require(source, undone.first_seq - 1, undone.last_seq, undone.option)
+    return RecoveryPoint(source, undone.first_seq - 1, undone)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
-from kvclient.migration.servers.checks import SKEW_MS_MAX
 from kvclient.migration.servers.server import Server
 from kvnode.admin.backup.create import fetch_committed_log
 from kvnode.admin.cluster.connector import Connector
@@ -14,10 +14,10 @@ from kvnode.admin.errors import OtherCluster, Refusal
 from kvnode.admin.formatting import moment
 from kvnode.admin.history.backup_file import VerifiedBackup
 from kvnode.admin.history.data_dir import NoStateError
+from kvnode.admin.history.history import identity_of
 from kvnode.admin.history.places import RECENT_MS, Archive, BackupFile, Place
-from kvnode.admin.history.source import identity_of
 from kvnode.admin.recover.feed import has_flushed, runs_since
-from kvnode.admin.recover.finding.point import Point, Wanted, find_point
+from kvnode.admin.recover.finding.point import RecoveryPoint, Wanted, find_point
 from kvnode.admin.recover.finding.selection import Scope
 from kvnode.admin.recover.folder import Folder, Job
 from kvnode.admin.recover.markers import Markers
@@ -39,7 +39,7 @@ class Sources:
         self._folder = folder
         self._newest: BackupFile | None = None
 
-    def find(self, place: Place | None, wanted: Wanted, scope: Scope, *, other_cluster: bool) -> Point:
+    def find(self, place: Place | None, wanted: Wanted, scope: Scope, *, other_cluster: bool) -> RecoveryPoint:
         """Return the requested point. Raises OtherCluster if its history is not this cluster's."""
         point = self._find_point(place, wanted, scope)
         identity = identity_of(point.source)
@@ -63,13 +63,13 @@ class Sources:
             self._reporter.note(f"to search an earlier log, run: kvnode recover {shlex.quote(str(earlier))}")
         return BackupFile(path, self._reporter, verified)
 
-    def records_after(self, point: Point, place: Place | None, job: Job, *, again: bool) -> Iterator[Record]:
+    def records_after(self, point: RecoveryPoint, place: Place | None, job: Job, *, again: bool) -> Iterator[Record]:
         """An archive is read for a day after the point. The cluster's log follows, if it was saved or is needed."""
         seq = point.source.end.seq
         yield from point.source.records_after(point.seq)
         if isinstance(place, Archive):
             with suppress(Refusal):  # The archive has a gap.
-                for record in place.read_range(point.seq, SEQ_MAX).source.records_after(seq):
+                for record in place.read_range(point.seq, SEQ_MAX).records_after(seq):
                     if record.time_ms > point.source.end_ms + RECENT_MS:
                         break
                     if record.first_seq > seq:
@@ -83,12 +83,8 @@ class Sources:
         if self._newest and self._newest.path != point.source.path:
             yield from self._newest.read_recent().records_after(seq)
 
-    def _find_point(self, place: Place | None, wanted: Wanted, scope: Scope) -> Point:
-        now_ms = self._server.now_ms()
-        if wanted.age_ms is not None:
-            wanted = Wanted(time_ms=now_ms - wanted.age_ms)
-        if wanted.time_ms and wanted.time_ms > now_ms + SKEW_MS_MAX:
-            raise Refusal(f"--until-time {moment(wanted.time_ms)} is in the future")
+    def _find_point(self, place: Place | None, wanted: Wanted, scope: Scope) -> RecoveryPoint:
+        wanted = replace(wanted, time_ms=wanted.dated(self._server.now_ms()).time_ms, age_ms=None)
         if place is not None:
             point = find_point(place, wanted, scope, self._reporter)
             if identity_of(point.source) == self._connector.cluster_identity:
@@ -109,7 +105,7 @@ class Sources:
                         return point
         raise Refusal(problem)
 
-    def _check_lag(self, point: Point, wanted: Wanted, scope: Scope) -> None:
+    def _check_lag(self, point: RecoveryPoint, wanted: Wanted, scope: Scope) -> None:
         source = point.source
         ends = f"{source.path} ends at seq {source.end.seq} ({moment(source.end_ms)})"
         # Safety: The keys from before an older flush are outdated, and would keep the right ones from being written.

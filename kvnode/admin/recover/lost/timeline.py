@@ -13,7 +13,7 @@ from typing import NamedTuple
 import msgpack
 
 from kvclient.migration.name_set import temporary_table
-from kvnode.admin.recover.finding.point import Point
+from kvnode.admin.recover.finding.point import RecoveryPoint
 from kvnode.admin.recover.finding.removals import Effects, effects_in, evicted_by, flushed_by, removed_by
 from kvnode.admin.recover.finding.selection import Name, Scope, Undone
 from kvnode.admin.recover.lost.bullmq import FIRST_ID, restarted_queues
@@ -63,7 +63,7 @@ class Affected:
     has_removal: bool = False
 
     @classmethod
-    def by(cls, point: Point, scope: Scope) -> Affected:
+    def by(cls, point: RecoveryPoint, scope: Scope) -> Affected:
         if point.undone is None:
             return cls(scope, has_removal=True)
         found = cls(scope, set())
@@ -103,7 +103,7 @@ class Timeline:
     `flushes` has the seqs of each database's flushes. `markers` are those of unfinished recoveries, and `restarted` the
     BullMQ queues whose ids have started at 1 again. `identity` is that of the source's cluster."""
 
-    def __init__(self, table: sqlite3.Connection, point: Point, affected: Affected, identity: str) -> None:
+    def __init__(self, table: sqlite3.Connection, point: RecoveryPoint, affected: Affected, identity: str) -> None:
         self._table, self._point, self._affected, self._identity = table, point, affected, identity
         self.flushes: list[list[int]] = [[] for _ in range(DATABASES)]
         self.markers: set[Name] = set()
@@ -221,7 +221,7 @@ class Timeline:
 
 
 @contextmanager
-def open_timeline(point: Point, affected: Affected, identity: str) -> Iterator[Timeline]:
+def open_timeline(point: RecoveryPoint, affected: Affected, identity: str) -> Iterator[Timeline]:
     definition = "events (db, key, seq, number, event, PRIMARY KEY (db, key, seq, number))"
     with temporary_table(definition, "changes") as table:
         yield Timeline(table, point, affected, identity)

@@ -9,17 +9,14 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import replace
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
 from kvclient.migration.pieces import HASH, LIST, SET, STREAM, ZSET, id_order
-from kvnode.admin.history.build import State
-from kvnode.admin.history.narrow import narrowed
-from kvnode.admin.history.source import LogSource
-from kvnode.admin.recover.finding.point import Point, undone_by
+from kvnode.admin.history.narrow import Keys
+from kvnode.admin.recover.finding.point import RecoveryPoint, undone_by
 from kvnode.admin.recover.finding.removals import effects_in, removed_count
 from kvnode.admin.recover.finding.selection import Name, Tally
 from kvnode.admin.recover.lost.bullmq import queue_among
@@ -29,7 +26,6 @@ from kvnode.admin.recover.lost.loss import STREAM_HEADER, Loss, effects_from, el
 from kvnode.admin.recover.lost.timeline import RENAMED, Affected, Event, Timeline
 from kvnode.admin.recover.values import ENTRIES, GROUPS, StoredKey, group_of, keys_in
 from kvnode.log.checkpoint import key_entries, place_of
-from kvnode.log.files import REAL
 from kvnode.log.record import Record
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace
@@ -46,7 +42,9 @@ class Undo:
     After `lost` has ended, `recovered` has the keys that earlier recoveries wrote, and `superseded` those with elements
     that clients have written or removed since."""
 
-    def __init__(self, point: Point, affected: Affected, timeline: Timeline, *, replace: bool, again: bool) -> None:
+    def __init__(
+        self, point: RecoveryPoint, affected: Affected, timeline: Timeline, *, replace: bool, again: bool
+    ) -> None:
         self.point, self.affected, self.timeline = point, affected, timeline
         self.replaces, self.again = replace, again
         self.recovered, self.superseded = Tally(), Tally()
@@ -60,11 +58,11 @@ class Undo:
         """Yield keys in order. `later` has the records after the point. Temporary files are left in `work`."""
         point, affected = self.point, self.affected
         self.timeline.add_log(later, self._renamed_keys(work / "renamed"))
-        place = work / "state"
-        pattern = affected.scope.pattern
-        source = narrowed(point.source, place, pattern=pattern, names=affected.names, until_seq=point.seq)
-        counted = replace(source, records=lambda: map(self._count_pushes, source.records()))
-        rows = (row for row in keys_in(_state(counted, point.seq, place, report)) if affected.has(row[:2]))
+        keys = Keys(affected.scope.pattern, affected.names)
+        state = point.source.state_at(
+            point.seq, keys, place=work / "state", report=report, on_record=self._count_pushes
+        )
+        rows = (row for row in keys_in(key_entries(state.entries())) if affected.has(row[:2]))
         is_flushed = [
             point.undone is None or (seqs and point.undone.has_flush(seqs[0])) for seqs in self.timeline.flushes
         ]
@@ -91,17 +89,14 @@ class Undo:
 
     def _renamed_keys(self, place: Path) -> Iterator[Entry]:
         if names := self.affected.renamed:
-            source = narrowed(self.point.source, place, names=names, until_seq=self.point.seq)
-            yield from (
-                each for each in _state(source, self.point.seq, place, lambda _: None) if place_of(each) in names
-            )
+            state = self.point.source.state_at(self.point.seq, Keys(names=names), place=place)
+            yield from (each for each in key_entries(state.entries()) if place_of(each) in names)
 
-    def _count_pushes(self, record: Record) -> Record:
+    def _count_pushes(self, record: Record) -> None:
         if self.point.undone and b"PUSH" in record.raw:
             for db, effect in chain.from_iterable(map(effects_in, record.entries)):
                 if effect[0] in ("LPUSH", "RPUSH"):
                     self._left_pushes[hash((db, effect[1]))] += 1 if effect[0] == "LPUSH" else -1
-        return record
 
     def was_undone(self, option: str, type: bytes, seq: int) -> bool:
         """Return whether the recovery with `option` has dealt with what the entry `seq` removed.
@@ -112,10 +107,6 @@ class Undo:
         if earlier.first_seq == self.point.seq + 1:
             return seq in earlier
         return not self.replaces and (seq in earlier if self.point.undone else type in (LIST, ZSET))
-
-
-def _state(source: LogSource, seq: int, place: Path, report: Callable[[int], None]) -> Iterator[Entry]:
-    return key_entries(State(REAL, source, place, seq, report).entries() if seq else ())
 
 
 def _joined(

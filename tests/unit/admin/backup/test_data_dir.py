@@ -31,9 +31,9 @@ def with_checkpoint(disk: MemoryDisk, position: int) -> Record:
 
 def test_an_intact_log_is_read_completely() -> None:
     found = scan_directory(make_log(RECORDS), DIRECTORY)
-    assert (found.source.end, found.why, found.known_seq) == (end_of(RECORDS[-1]), "", 60)
+    assert (found.end, found.why, found.known_seq) == (end_of(RECORDS[-1]), "", 60)
     assert (found.node_id, found.membership.voters) == ("A", MEMBERS)
-    assert raws(list(found.source.records())) == raws(RECORDS)
+    assert raws(list(found.records())) == raws(RECORDS)
 
 
 def test_a_partly_copied_segment_ends_the_usable_log() -> None:
@@ -42,10 +42,10 @@ def test_a_partly_copied_segment_ends_the_usable_log() -> None:
     disk.put(path, bytes(disk.file(path).data)[:-70])
     found = scan_directory(disk, DIRECTORY)
     there = before(int(segment_paths(disk)[3].stem))
-    assert found.source.end.seq < there[-1].last_seq
+    assert found.end.seq < there[-1].last_seq
     assert "cannot be read" in found.why
     assert found.known_seq == 60
-    assert raws(list(found.source.records())) == raws(before(found.source.end.seq + 1))
+    assert raws(list(found.records())) == raws(before(found.end.seq + 1))
 
 
 def test_a_mark_beyond_the_log_loses_no_records() -> None:
@@ -53,7 +53,7 @@ def test_a_mark_beyond_the_log_loses_no_records() -> None:
     later = chain(5, after=RECORDS[-1])
     disk.put(DIRECTORY / "mark", encode_mark(end_of(later[-1])))
     found = scan_directory(disk, DIRECTORY)
-    assert (found.source.end, found.known_seq) == (end_of(RECORDS[-1]), 70)
+    assert (found.end, found.known_seq) == (end_of(RECORDS[-1]), 70)
     assert "durable up to seq 70" in found.why
 
 
@@ -61,24 +61,24 @@ def test_a_mark_beyond_the_log_loses_no_records() -> None:
 def test_a_copy_is_usable_without_one_metadata_file(name: str) -> None:
     disk = make_log(RECORDS)
     disk.remove(DIRECTORY / name)
-    assert scan_directory(disk, DIRECTORY).source.end == end_of(RECORDS[-1])
+    assert scan_directory(disk, DIRECTORY).end == end_of(RECORDS[-1])
 
 
 def test_the_copy_with_the_later_term_is_chosen() -> None:
     """The extra records in the longer copy were never committed."""
-    longer = scan_directory(make_log(RECORDS), DIRECTORY).source
-    elected = scan_directory(make_log([*RECORDS[:20], *chain(1, term=2, after=RECORDS[19])]), DIRECTORY).source
+    longer = scan_directory(make_log(RECORDS), DIRECTORY)
+    elected = scan_directory(make_log([*RECORDS[:20], *chain(1, term=2, after=RECORDS[19])]), DIRECTORY)
     assert latest([longer, elected]) == latest([elected, longer]) == elected
 
 
 def test_a_source_starts_at_the_newest_or_oldest_checkpoint() -> None:
     disk = make_log(RECORDS)
     older, newer = with_checkpoint(disk, 1), with_checkpoint(disk, 3)
-    assert scan_directory(disk, DIRECTORY).source.begin == end_of(newer)
-    assert scan_directory(disk, DIRECTORY, from_oldest=True).source.begin.seq == 0
+    assert scan_directory(disk, DIRECTORY).begin == end_of(newer)
+    assert scan_directory(disk, DIRECTORY, from_oldest=True).begin.seq == 0
     disk.remove(segment_paths(disk)[0])
-    assert scan_directory(disk, DIRECTORY, from_oldest=True).source.begin == end_of(older)
-    assert scan_directory(disk, DIRECTORY, newer.last_seq - 1).source.begin == end_of(older)
+    assert scan_directory(disk, DIRECTORY, from_oldest=True).begin == end_of(older)
+    assert scan_directory(disk, DIRECTORY, newer.last_seq - 1).begin == end_of(older)
     with pytest.raises(LogError, match="checkpoint that is old enough: the oldest is at seq"):
         scan_directory(disk, DIRECTORY, 1)
 
@@ -88,7 +88,7 @@ def test_a_retained_log_with_a_gap_is_skipped() -> None:
     with_checkpoint(disk, 3)
     disk.remove(segment_paths(disk)[1])
     found = scan_directory(disk, DIRECTORY, from_oldest=True)
-    assert (found.source.begin.seq > 0, found.source.end, found.why) == (True, end_of(RECORDS[-1]), "")
+    assert (found.begin.seq > 0, found.end, found.why) == (True, end_of(RECORDS[-1]), "")
 
 
 def test_a_checkpoint_without_a_log_is_usable() -> None:
@@ -97,7 +97,7 @@ def test_a_checkpoint_without_a_log_is_usable() -> None:
     for path in segment_paths(disk)[3:]:
         disk.remove(path)
     found = scan_directory(disk, DIRECTORY)
-    assert (found.source.begin, found.source.end) == (end_of(last), end_of(last))
+    assert (found.begin, found.end) == (end_of(last), end_of(last))
 
 
 def test_a_received_checkpoint_is_usable_before_it_is_installed() -> None:
@@ -107,7 +107,7 @@ def test_a_received_checkpoint_is_usable_before_it_is_installed() -> None:
     path = checkpoint_path(DIRECTORY, last.last_seq)
     disk.mkdir(path.parent)
     disk.put(path.with_suffix(".received"), bytes(whole.file(path).data))
-    assert scan_directory(disk, DIRECTORY).source.end == end_of(last)
+    assert scan_directory(disk, DIRECTORY).end == end_of(last)
 
 
 def test_a_corrupt_checkpoint_after_compaction_is_refused() -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.admin.history.backup_file import VerifiedBackup, read_backup
-from kvnode.admin.history.build import State, Summary, summarize, write_backup
+from kvnode.admin.history.build import Summary, state_to_write, summarize, write_backup
 from kvnode.admin.history.data_dir import scan_directory
 from kvnode.log.backup_format import HEAD, is_backup
 from kvnode.log.errors import ForeignLogError, LogError
@@ -22,7 +22,7 @@ FILE = DIRECTORY / "backup"
 
 def made(*, with_log: bool) -> MemoryDisk:
     disk = make_log(RECORDS)
-    write_backup(disk, FILE, scan_directory(disk, DIRECTORY, from_oldest=with_log).source, with_log=with_log)
+    write_backup(disk, FILE, scan_directory(disk, DIRECTORY, from_oldest=with_log), with_log=with_log)
     return disk
 
 
@@ -46,14 +46,14 @@ def test_a_verified_backup_can_be_read_under_a_new_name() -> None:
     disk, renamed = made(with_log=True), DIRECTORY / "renamed"
     verified = VerifiedBackup(disk, FILE)
     disk.rename(FILE, renamed)
-    assert len(list(State(disk, verified.source(renamed), FILE).entries())) == 36
+    assert len(list(state_to_write(disk, verified.source(renamed), FILE).entries())) == 36
 
 
 @pytest.mark.parametrize("step_bytes", [1, 300, 10_000])
 def test_reading_can_start_after_any_seq(step_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvnode.admin.history.backup_file.INDEX_STEP_BYTES", step_bytes)
     disk = made(with_log=True)
-    for source in (read_backup(disk, FILE), scan_directory(disk, DIRECTORY).source):
+    for source in (read_backup(disk, FILE), scan_directory(disk, DIRECTORY)):
         for seq in range(38):
             assert raws(list(source.records_after(seq))) == raws(RECORDS[seq // 3 :])
 
@@ -97,17 +97,17 @@ def test_a_newer_format_is_not_reported_as_corruption() -> None:
 @pytest.mark.parametrize("seq", [1, 2, 3, 20, 35, 36])
 def test_a_backup_can_be_replayed_to_any_seq(seq: int) -> None:
     disk = made(with_log=True)
-    state = State(disk, read_backup(disk, FILE), FILE, seq)
+    state = state_to_write(disk, read_backup(disk, FILE), FILE, seq)
     assert len(list(state.entries())) == state.end.seq == seq
 
 
 def test_a_seq_outside_the_backup_is_refused() -> None:
     disk = made(with_log=False)
     with pytest.raises(LogError, match="--with-log"):
-        State(disk, read_backup(disk, FILE), FILE, 5)
+        state_to_write(disk, read_backup(disk, FILE), FILE, 5)
     disk = made(with_log=True)
     with pytest.raises(LogError, match="ends at seq 36"):
-        State(disk, read_backup(disk, FILE), FILE, 37)
+        state_to_write(disk, read_backup(disk, FILE), FILE, 37)
 
 
 def test_other_files_are_not_recognized_as_backups() -> None:

@@ -8,13 +8,13 @@ import pytest
 
 from kvnode.admin.history import narrow
 from kvnode.admin.history.backup_file import read_backup
-from kvnode.admin.history.build import State, write_backup
+from kvnode.admin.history.build import write_backup
 from kvnode.admin.history.download import empty_source
-from kvnode.admin.history.narrow import EMPTY, narrowed
+from kvnode.admin.history.narrow import EMPTY, Keys
 from kvnode.log.checkpoint import BLOCK_BYTES, key_entries, place_of
 from kvnode.log.files import REAL
 from kvnode.log.mark import RecordEnd
-from kvnode.log.record import BadRecord, encode
+from kvnode.log.record import SEQ_MAX, BadRecord, encode
 from kvnode.store.effects import wrap
 from kvnode.store.keyspace import DATABASE_EFFECTS, KEY_EFFECTS, KeySpace
 from tests.support.forms import size
@@ -51,8 +51,12 @@ def random_backup(folder, random):
     return backup(folder, [("VERSION", 2), ("IDENTITY", b"one"), *state], *batches)
 
 
+def narrowed(source, place, until_seq=SEQ_MAX, **keys):
+    return source.narrowed(Keys(**keys), place, until_seq)
+
+
 def replayed(source, seq, wanted):
-    state = State(REAL, source, source.path, seq)
+    state = source.state_at(seq, place=source.path)
     return state.end, state.time_ms, [entry for entry in key_entries(state.entries()) if place_of(entry) in wanted]
 
 

@@ -32,7 +32,7 @@ def _history(tmp_path, monkeypatch):
 
 
 def restored(directory):
-    state = scan_directory(REAL, Path(directory)).source.state
+    state = scan_directory(REAL, Path(directory)).state
     return [tuple(entry) for block in state.blocks() for entry in block if entry[0] != "SET"]
 
 

@@ -71,7 +71,7 @@ def write(id):
 
 
 def last_seq(directory):
-    return scan_directory(REAL, Path(directory)).source.end.seq
+    return scan_directory(REAL, Path(directory)).end.seq
 
 
 def on(id, file=FILE):

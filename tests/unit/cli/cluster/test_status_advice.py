@@ -66,7 +66,7 @@ def serving(ids="ABC", **settings):
 
 
 def copy_of(cluster, id):
-    return scan_directory(cluster.hosts[id].disk, DIRECTORY).source
+    return scan_directory(cluster.hosts[id].disk, DIRECTORY)
 
 
 @cache

@@ -146,7 +146,7 @@ def test_founder_that_cannot_trust_the_others_waits_and_says_how_to_join():
 
 
 def test_founder_that_is_restored_again_rejoins():
-    source = scan_directory(led_by("A").hosts["A"].disk, DIRECTORY).source
+    source = scan_directory(led_by("A").hosts["A"].disk, DIRECTORY)
     cluster = Cluster("A", down="A", may_vote=False)
     disk, id = cluster.hosts["A"].disk, cluster.cluster_id
     restore(disk, Identity(id, "A", ("A",), may_vote=False), source)
@@ -285,7 +285,7 @@ def test_outdated_quorum_stops_leading_when_it_meets_the_others():
     assert not cluster.leaders
     assert "lacks a change of members" in cluster["A"].cluster.split_guard.why_waiting()
     disk, id = MemoryDisk(), (new := Cluster("D", down="D", may_vote=False)).cluster_id
-    restore(disk, Identity(id, "D", ("D",), may_vote=False), scan_directory(cluster.hosts["D"].disk, DIRECTORY).source)
+    restore(disk, Identity(id, "D", ("D",), may_vote=False), scan_directory(cluster.hosts["D"].disk, DIRECTORY))
     start_on(new, "D", {"D": disk})
     assert new.client("D").wait_for("GET k") == b"v"
 

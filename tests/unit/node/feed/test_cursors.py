@@ -24,7 +24,7 @@ LARGE = [f"SET k{i} {'v' * 30_000}" for i in range(10)]
 def restored(old, seq):
     cluster = Cluster("X", down="X", may_vote=False)
     disk, id = cluster.hosts["X"].disk, cluster.cluster_id
-    history = scan_directory(old.hosts["A"].disk, DIRECTORY).source
+    history = scan_directory(old.hosts["A"].disk, DIRECTORY)
     identity = Identity(id, "X", ("X",), may_vote=True)
     create_member(disk, DIRECTORY, identity, lambda: write_initial_checkpoint(disk, DIRECTORY, id, history, seq))
     cluster.start("X")

@@ -5,7 +5,7 @@ import pytest
 from kvnode.admin.history.backup_file import read_backup
 from kvnode.admin.history.build import write_backup
 from kvnode.admin.history.data_dir import scan_directory
-from kvnode.admin.history.source import identity_of
+from kvnode.admin.history.history import identity_of
 from kvnode.log.directory import read_identity
 from kvnode.node.cluster import cluster_version
 from kvnode.node.peers import wire
@@ -169,7 +169,7 @@ def test_the_first_identity_survives_in_checkpoints_and_backups(with_log):
     cluster.start("B")
     assert identities(cluster) == {identity}
     disk, path = cluster.hosts["B"].disk, DIRECTORY / "backup"
-    write_backup(disk, path, scan_directory(disk, DIRECTORY, from_oldest=with_log).source, with_log=with_log)
+    write_backup(disk, path, scan_directory(disk, DIRECTORY, from_oldest=with_log), with_log=with_log)
     assert identity_of(read_backup(disk, path)) == identity
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from kvnode.admin.history.build import write_initial_checkpoint
 from kvnode.admin.history.data_dir import scan_directory
-from kvnode.admin.history.source import identity_of
+from kvnode.admin.history.history import identity_of
 from kvnode.admin.restore.bootstrap import create_member
 from kvnode.log.directory import read_identity
 from kvnode.log.identity import EMPTY_ORIGIN, Identity
@@ -24,7 +24,7 @@ def old_history():
         for _ in range(count):
             cluster.client("A").ask("INCR n")
         cluster.elect("BA"[term % 2])
-    return scan_directory(cluster.hosts["A"].disk, DIRECTORY).source
+    return scan_directory(cluster.hosts["A"].disk, DIRECTORY)
 
 
 def restore(cluster, member, seq):
@@ -194,7 +194,7 @@ def test_a_member_that_was_declared_gone_is_refused_and_keeps_its_writes():
     cluster.start("A")
     cluster.run(2_000)
     assert not cluster["B"].peers.is_up("A")
-    assert scan_directory(cluster.hosts["A"].disk, DIRECTORY).source.end.seq == MONDAY + 2
+    assert scan_directory(cluster.hosts["A"].disk, DIRECTORY).end.seq == MONDAY + 2
 
 
 def test_omitting_gone_members_does_not_admit_a_wiped_member():
