@@ -1,4 +1,4 @@
-"""Runs `kvnode recover` in this process against real nodes, so that a test can act between its steps."""
+"""Runs `kvnode recover` in this process, so that a test can act between its steps."""
 
 import re
 import shlex
@@ -9,9 +9,9 @@ import pytest
 
 from kvclient.migration.servers.server import Server
 from tests.support.cli.running import output_of
-from tests.support.cluster.harness import eventually
 
 UNDO = "--undo", "flush", "--yes"
+COMPACTING = {"retain_bytes": 0, "checkpoint_min_bytes": 4096}
 LARGE = [b"%06d" % number * 200 for number in range(2000)]
 
 
@@ -61,12 +61,13 @@ def interrupt(send):
     raise KeyboardInterrupt
 
 
-def compact(client):
+def compact(tools, client):
     last_seq = seq_of(client)
 
     def is_gone():
         client.set("filler", "x" * 5000)
+        tools.sleep(1)
         return client.info("everything")["earliest_restorable_seq"] > last_seq
 
-    eventually(is_gone, "the log is compacted")
+    tools.cluster.run_until(is_gone, ms_max=600_000)
     client.delete("filler")

@@ -15,11 +15,9 @@ The commands, the nodes and all files are real. Python code stands in for push.s
 import io
 import os
 import re
-import secrets
 import shlex
 import shutil
 import signal
-import socket
 import sys
 from contextlib import chdir
 from random import Random
@@ -27,17 +25,15 @@ from unittest.mock import patch
 
 from click.testing import CliRunner
 
-from kvnode import portability
 from kvnode.admin.archive.service import REFUSAL_PATIENCE_S, Service
 from kvnode.admin.errors import Refusal
 from kvnode.cli import main
 from kvnode.cli.common import warn
 from tests.support.cli.servers import Network
-from tests.support.cli.virtual_tools import VirtualTools
+from tests.support.cli.virtual_tools import VirtualTools, detach_from_machine
 
 RESTART_S = 5
 """RestartSec of the archiver's unit."""
-HALF_EMPTY_DISK = os.statvfs_result((4096, 4096, 2**26, 2**25, 2**25, 2**20, 2**19, 2**19, 0, 255))
 
 
 class Site(VirtualTools):
@@ -54,7 +50,7 @@ class Site(VirtualTools):
         self.shell = {}
         self.clones = []
         if ids:
-            _detach_from_machine(monkeypatch, Random(seed))
+            detach_from_machine(monkeypatch, Random(seed))
             self._install(ids)
 
     def _install(self, ids):
@@ -190,22 +186,6 @@ class Site(VirtualTools):
 class _Keyboard(io.BytesIO):
     def isatty(self):
         return True
-
-
-def _detach_from_machine(monkeypatch, random):
-    """Make names repeatable, and warnings independent of this machine's disk. No test here cuts the power."""
-    monkeypatch.setattr(secrets, "token_hex", lambda size: random.randbytes(size).hex())
-    monkeypatch.setattr(os, "statvfs", lambda path: HALF_EMPTY_DISK)
-    for name in "connect", "connect_ex":
-        monkeypatch.setattr(socket.socket, name, _refuse_real_connection)
-    monkeypatch.setattr(os, "nice", lambda increment: 0)
-    for owner, name in (portability, "fsync"), (portability, "fdatasync"), (portability, "drop_cache"), (os, "fsync"):
-        monkeypatch.setattr(owner, name, lambda fd: None)
-
-
-def _refuse_real_connection(sock, address):
-    """`kvnode recover` bypasses the System, and the servers' addresses may belong to somebody on the real network."""
-    raise AssertionError(f"a command of a virtual site has tried to open a real connection to {address}")
 
 
 class _RoundOver(BaseException):

@@ -3,9 +3,13 @@
 tools = VirtualTools(monkeypatch, led_by("A"))
 tools.cluster.crash("B")
 assert "2 of 3 members up" in tools.run("status")
+
+`kvnode recover` needs the subclass in virtual_recovery.py.
 """
 
 import errno
+import os
+import secrets
 import shlex
 import socket
 from concurrent.futures import Future
@@ -15,6 +19,7 @@ from math import inf
 from kvclient.nodes import parse_node
 from kvclient.replies import Reader
 from kvclient.wire import FAILURES, Link, Timeouts, reason_of
+from kvnode import portability
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.fetching.fetcher import PIECE_PAUSE_S
 from kvnode.admin.system import System
@@ -23,6 +28,24 @@ from kvnode.cli.common import warn
 from tests.simulation.machine import EPOCH_MS
 from tests.support.cli.running import output_of
 from tests.support.small_cluster import Client
+
+HALF_EMPTY_DISK = os.statvfs_result((4096, 4096, 2**26, 2**25, 2**25, 2**20, 2**19, 2**19, 0, 255))
+
+
+def detach_from_machine(monkeypatch, random):
+    """Make names repeatable, and warnings independent of this machine's disk. No test here cuts the power."""
+    monkeypatch.setattr(secrets, "token_hex", lambda size: random.randbytes(size).hex())
+    monkeypatch.setattr(os, "statvfs", lambda path: HALF_EMPTY_DISK)
+    for name in "connect", "connect_ex":
+        monkeypatch.setattr(socket.socket, name, _refuse_real_connection)
+    monkeypatch.setattr(os, "nice", lambda increment: 0)
+    for owner, name in (portability, "fsync"), (portability, "fdatasync"), (portability, "drop_cache"), (os, "fsync"):
+        monkeypatch.setattr(owner, name, lambda fd: None)
+
+
+def _refuse_real_connection(sock, address):
+    """A command may bypass the System, and the nodes' addresses may belong to somebody on the real network."""
+    raise AssertionError(f"a command in virtual time has tried to open a real connection to {address}")
 
 
 def finished(work):
@@ -57,6 +80,7 @@ class VirtualTools(System):
         self.hidden = set()  # the ids whose own addresses refuse the tools' connections
         self.frozen = set()  # the ids that accept the tools' connections, and never reply
         self.on_sleep = lambda: None  # runs after each pause
+        self.before_send = lambda: None  # runs before each request of a tool
         self.on_send = lambda id, data: None  # runs when a request has reached a node, which has not handled it yet
         self.waited_s = 0.0  # the virtual time that the last `run` took
         self.timeout_s_max = inf  # shortens the tools' timeouts
@@ -176,42 +200,62 @@ class _Link(Link):
 
     def _open(self):
         try:
-            self._socket, self._reader = _Socket(self._tools, str(self.node)), Reader(None)
+            self._socket, self._reader = ToolSocket(self._tools, str(self.node)), Reader(None)
             return self._greet(None)
         except FAILURES as failure:
             return reason_of(failure)
 
 
-class _Socket(Client):
+class Stream(Client):
     """A blocking socket. The cluster runs while it waits for a reply."""
 
-    def __init__(self, tools, address):
-        host = tools.host_at(address)
+    def __init__(self, host):
         if host is None or host.machine is None:
             raise _refusal()
         super().__init__(host)
-        self._tools, self._received, self._timeout_s = tools, b"", 0
+        self.received, self._timeout_s = bytearray(), 60
 
     def receive(self, data):
-        self._received += data
+        self.received += data
 
     def settimeout(self, seconds):
-        self._timeout_s = min(seconds, self._tools.timeout_s_max)
+        self._timeout_s = seconds
 
     def sendall(self, data):
-        if not self.is_closed and self.host.id not in self._tools.frozen:
-            self.send_bytes(data)
-            self._tools.on_send(self.host.id, data)
+        if not self.is_closed:
+            self.send_bytes(bytes(data))
+
+    def wait(self, seconds):
+        """Return whether `recv` has something to return within this time."""
+        cluster = self.host.cluster
+        deadline_ms = cluster.now_ms + 1000 * seconds
+        cluster.run_until(lambda: self.received or self.is_closed or not seconds or cluster.now_ms > deadline_ms, inf)
+        return bool(self.received or self.is_closed)
 
     def recv(self, size):
-        cluster = self.host.cluster
-        deadline_ms = cluster.now_ms + 1000 * self._timeout_s
-        cluster.run_until(lambda: self._received or self.is_closed or cluster.now_ms > deadline_ms)
-        if not (self._received or self.is_closed):
+        if not self.wait(self._timeout_s):
             raise TimeoutError
-        data, self._received = self._received, b""
+        data = bytes(self.received[:size])
+        del self.received[:size]
         return data
 
     def close(self):
         if not self.is_closed:  # After a restart, another connection may have this one's id.
             super().close()
+
+
+class ToolSocket(Stream):
+    """A tool's connection, to which the faults and hooks of VirtualTools apply."""
+
+    def __init__(self, tools, address):
+        super().__init__(tools.host_at(address))
+        self._tools = tools
+
+    def settimeout(self, seconds):
+        super().settimeout(min(seconds, self._tools.timeout_s_max))
+
+    def sendall(self, data):
+        self._tools.before_send()
+        if not self.is_closed and self.host.id not in self._tools.frozen:
+            super().sendall(data)
+            self._tools.on_send(self.host.id, data)

@@ -1,12 +1,9 @@
-"""Tests `kvnode recover` on real nodes."""
+"""Tests `kvnode recover` in virtual time."""
 
-import os
-import pty
 import re
 import shlex
 import shutil
-import subprocess
-import time
+from itertools import cycle
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -15,8 +12,8 @@ import pytest
 from kvclient.migration.servers.server import Interrupted, Server
 from kvnode.admin.recover import folder
 from kvnode.admin.recover.writing import writer
-from tests.support.certificates import Authority
 from tests.support.cli.recovering import (
+    COMPACTING,
     LARGE,
     UNDO,
     at_transaction,
@@ -29,37 +26,43 @@ from tests.support.cli.recovering import (
     write_keys,
 )
 from tests.support.cli.running import output_of
-from tests.support.cluster.fixtures import started
-from tests.support.cluster.harness import HANG_S, HOST, eventually, node_environment, program
-from tests.support.cluster.migration import fill, losing_replies, nodes, raw, snapshot
-from tests.support.cluster.tunnels import FarCluster, tunnel
+from tests.support.cli.virtual_recovery import start_from, wait_until_ready
+from tests.support.cluster.migration import fill, snapshot
+from tests.support.small_cluster import Cluster
 
 
 @pytest.mark.parametrize("bytes_max", [writer.PIECE_BYTES, 0], ids=["whole", "in pieces"])
-def test_every_type_returns_although_replies_are_lost(single, client, monkeypatch, bytes_max):
+def test_every_type_returns_although_replies_are_lost(tools, client, monkeypatch, bytes_max):
     def client_of(db=0):
-        return raw(*single.address("A"), db=db)
+        raw = tools.client(db=db, protocol=2)
+        raw.response_callbacks.clear()
+        return raw
+
+    def lose_some_replies(id, data):
+        if data.endswith(b"$4\r\nEXEC\r\n") and next(turns):
+            lost.append(data)
+            tools.lose_replies()
 
     monkeypatch.setattr(writer, "PIECE_BYTES", bytes_max)
     fill(SimpleNamespace(client=client_of))
     for db in range(16):
         client_of(db).set("number of the database", db)
-    before, digest = snapshot(client_of), single.digest("A")
+    before, digest = snapshot(client_of), tools.digest()
     client.flushall()
-    with losing_replies(single.client_ports["A"], [True, *[False] * 6]) as (port, lost):
-        recover(*UNDO, "--node", f"{HOST}:{port}")
+    lost, turns, tools.on_send = [], cycle([True, *[False] * 6]), lose_some_replies
+    recover(*UNDO, "--node", tools.tunnel("proxy:1", "A"))
     assert lost
     assert snapshot(client_of) == before
-    assert not bytes_max or single.digest("A") == digest
+    assert not bytes_max or tools.digest() == digest
     assert not saved("*.plan")
     assert {path.stat().st_mode & 0o077 for path in Path("state").rglob("*")} == {0}
 
 
-def test_each_listed_command_undoes_only_its_deletion(single, client):
-    other = single.client("A", db=5)
+def test_each_listed_command_undoes_only_its_deletion(tools, client):
+    other = tools.client(db=5)
     client.mset({f"{kind}:{number}": "v" for kind in ("order", "lock", "user") for number in range(120)})
     client.set("expiring", "v", px=1)
-    eventually(lambda: not client.exists("expiring"), "the key expires")
+    tools.cluster.run_until(lambda: not client.exists("expiring"))
     pipeline = client.pipeline(transaction=False)
     for number in range(120):
         pipeline.delete(f"order:{number}")
@@ -86,22 +89,22 @@ def test_a_key_that_a_client_creates_at_the_last_moment_stays(client, name, word
     assert (client.get(name), client.dbsize()) == (b"new", 2)
 
 
-def test_only_replace_overwrites_and_nothing_is_deleted(single, client):
+def test_only_replace_overwrites_and_nothing_is_deleted(tools, client):
     write_keys(client, "string", "list", "large")
-    point, digest = ("--until-seq", seq_of(client), "--yes"), single.digest("A")
+    point, digest = ("--until-seq", seq_of(client), "--yes"), tools.digest()
     client.mset(dict.fromkeys(["string", "list", "large", "later"], "new"))
     assert '3 keys in the cluster and left alone (--replace overwrites): "large"' in recover(*point)
     assert client.mget("string", "list", "large") == [b"new"] * 3
     assert "3 keys in the cluster and to be OVERWRITTEN" in recover(*point, "--replace")
     assert client.delete("later") == 1
-    assert single.digest("A") == digest
+    assert tools.digest() == digest
 
 
-def test_an_expired_key_does_not_replace_the_current_one(client, monkeypatch):
+def test_an_expired_key_does_not_replace_the_current_one(tools, client, monkeypatch):
     write_keys(client, "large", "list", "string", "string that expires first")
     for name, seconds in (("large", 2000), ("list", 2000), ("string that expires first", 500)):
         client.expire(name, seconds)
-    seq, now_ms = seq_of(client), [int(time.time() + 1000) * 1000]
+    seq, now_ms = seq_of(client), [tools.wall_ms() + 1_000_000]
     client.mset(dict.fromkeys(client.keys(), "new"))
     monkeypatch.setattr(Server, "now_ms", lambda _: sum(now_ms))
     with at_transaction(b"string", lambda send: now_ms.append(2_000_000) or send()):
@@ -111,8 +114,8 @@ def test_an_expired_key_does_not_replace_the_current_one(client, monkeypatch):
     assert "2 keys expired meanwhile" in output
 
 
-def test_fields_keep_their_ttls_and_an_expired_hash_does_not_replace_the_current_key(client, monkeypatch):
-    now_s = int(time.time())
+def test_fields_keep_their_ttls_and_an_expired_hash_does_not_replace_the_current_key(tools, client, monkeypatch):
+    now_s = tools.wall_ms() // 1000
     for name, values in (("small", "abc"), ("large", LARGE)):
         client.hset(name, mapping=dict(enumerate(values)))
         client.hexpireat(name, now_s + 2000, 1)
@@ -126,17 +129,16 @@ def test_fields_keep_their_ttls_and_an_expired_hash_does_not_replace_the_current
     assert (client.hlen("small"), client.hlen("large")) == (3, len(LARGE))
 
 
-def test_receipts_are_not_copied(make_cluster):
-    cluster = started(make_cluster("A", {"redeliver_keys": "jobs"}))
-    client = cluster.client("A")
+@pytest.mark.parametrize("tools", [{"redeliver_keys": "jobs"}], ids=[pytest.HIDDEN_PARAM], indirect=True)
+def test_receipts_are_not_copied(tools, client):
     cursor, _ = client.execute_command("CHANGES", "$")
     client.rpush("jobs", "first", "second")
     with client.client() as worker:
         worker.brpop("jobs")
-    eventually(lambda: not client.exists("kvnode:receipts"), "the receipt is settled")
+    tools.cluster.run_until(lambda: not client.exists("kvnode:receipts"))
     seq = next(change[0] for change in client.execute_command("CHANGES", cursor)[1] if change[4] == b"kvnode:receipts")
     client.flushall()
-    assert '1 key missing: "jobs"\n' in recover("--until-seq", seq, "--yes", *nodes(cluster))
+    assert '1 key missing: "jobs"\n' in recover("--until-seq", seq, "--yes")
 
 
 @pytest.mark.parametrize(("name", "word"), [("string", b"string"), ("list", b"list"), ("large", b"PERSIST")])
@@ -180,12 +182,12 @@ def test_a_delayed_attempt_has_no_effect_after_its_retry(client, monkeypatch):
     assert client.keys() == []
 
 
-def test_a_relative_time_keeps_its_point_for_a_while(client, monkeypatch):
+def test_a_relative_time_keeps_its_point_for_a_while(tools, client, monkeypatch):
     write_keys(client, "a list", "large", "string", "string that is consumed")
     seconds, micros = client.time()
     now_ms = [seconds * 1000 + micros // 1000 + 60_050]
     monkeypatch.setattr(Server, "now_ms", lambda _: sum(now_ms))
-    time.sleep(0.1)
+    tools.sleep(0.1)
     client.delete("a list", "large", "string")
     words = "--until-time", "1 minute ago", "--yes"
     with at_transaction(b"a list", interrupt):
@@ -201,33 +203,34 @@ def test_a_relative_time_keeps_its_point_for_a_while(client, monkeypatch):
     assert "nothing to write" in recover(*words, "--again")
 
 
-def test_the_saved_log_outlives_compaction(make_cluster):
-    cluster = started(make_cluster("A", {"retain_bytes": 0, "checkpoint_min_bytes": 4096}))
-    client = cluster.client("A")
+@pytest.mark.parametrize("tools", [COMPACTING], ids=[pytest.HIDDEN_PARAM], indirect=True)
+def test_the_saved_log_outlives_compaction(tools, client):
     write_keys(client, "string")
     client.flushall()
-    (command,) = commands_in(recover(*nodes(cluster)))
-    time.sleep(0.1)
-    unsaved = "--until-time", f"@{time.time():.3f}", *nodes(cluster)
-    time.sleep(0.1)
-    compact(client)
+    (command,) = commands_in(recover())
+    tools.sleep(0.1)
+    unsaved = "--until-time", f"@{tools.wall_ms() / 1000:.3f}"
+    tools.sleep(0.1)
+    compact(tools, client)
     (earlier,) = saved("*.backup")
-    assert f"kvnode recover {earlier.absolute()}" in recover(*nodes(cluster))
+    assert f"kvnode recover {earlier.absolute()}" in recover()
     assert "give an archive" in recover(*unsaved, code=2)
-    assert "has no flush" in recover(*nodes(cluster), *UNDO, code=2)
+    assert "has no flush" in recover(*UNDO, code=2)
     recover(*command, "--yes")
     assert client.get("string") == b"old"
 
 
-def test_a_saved_log_stays_after_the_cluster_is_rolled_back(single, client):
-    single.stop("A")
-    shutil.copytree(single.data("A"), "snapshot")
+def test_a_saved_log_stays_after_the_cluster_is_rolled_back(tools):
+    host = tools.cluster.hosts["A"]
+    host.crash()
+    disk = host.disk
     for name in ("string", "list"):
-        single.wipe("A")
-        shutil.copytree("snapshot", single.data("A"))
-        write_keys(started(single).client("A"), name)
+        host.disk = disk.copy()
+        host.start()
+        wait_until_ready(tools.cluster)
+        write_keys(tools.client(), name)
         recover()
-        single.stop("A")
+        host.crash()
     assert len(saved("*.backup")) == 2
 
 
@@ -290,7 +293,8 @@ def test_a_pause_or_a_limit_is_named_and_the_recovery_continues_afterwards(clien
     assert sorted(client.keys()) == [b"a list", b"large", b"later", b"long"]
 
 
-def test_backups_directories_and_archives_are_sources(single, client):
+@pytest.mark.parametrize("tools", [{"data": Path("data")}], ids=[pytest.HIDDEN_PARAM], indirect=True)
+def test_backups_directories_and_archives_are_sources(tools, client):
     output_of("archive", "archive", "--once")
     write_keys(client, "string", "list")
     seq = seq_of(client)
@@ -299,7 +303,7 @@ def test_backups_directories_and_archives_are_sources(single, client):
     client.flushall()
     output_of("backup", "with log", "--with-log")
     output_of("archive", "archive", "--once")
-    shutil.copytree(single.data("A"), "copy")
+    shutil.copytree("data/A", "copy")
     assert "Recovered 2 keys." in recover("plain", "--yes")
     for source in ("with log", "copy", "archive"):
         client.delete("list")
@@ -316,16 +320,15 @@ def test_backups_directories_and_archives_are_sources(single, client):
     assert not saved("*.backup")
 
 
-def test_another_clusters_source_needs_a_flag(client, make_cluster):
+def test_another_clusters_source_needs_a_flag(tools, client):
     write_keys(client, "string")
     output_of("backup", "old")
-    output_of("restore", "old", "--cluster-name", "new", "--id", "A", "--data", (new := make_cluster("A")).data("A"),
-              "--cluster", new.spec)  # fmt: skip
-    new.start(cluster_name="new")
-    new.wait_for_leader()
-    new.client("A").flushall()
-    assert "pass --other-cluster" in recover("old", *nodes(new), "--yes", code=2)
-    assert "Recovered 1 key." in recover("old", *nodes(new), "--yes", "--other-cluster")
+    output_of("restore", "old", "--cluster-name", "new", "--id", "A", "--data", "new", "--cluster", "A=host:3000")
+    tools.cluster = Cluster("A", down="A", data=Path())
+    start_from(tools.cluster.hosts["A"], Path("new"), "new")
+    tools.client().flushall()
+    assert "pass --other-cluster" in recover("old", "--yes", code=2)
+    assert "Recovered 1 key." in recover("old", "--yes", "--other-cluster")
 
 
 def test_nothing_is_written_without_consent_or_after_a_slip(client):
@@ -351,33 +354,4 @@ def test_nothing_is_written_without_consent_or_after_a_slip(client):
     assert "no matching key" in recover(*UNDO, "--match", "typo")
     with folder.open_folder(client.info("raft")["cluster_identity"]):
         assert "is running" in recover(*UNDO, code=2)
-    for answer, code in ((b"\n", 1), (b"y\n", 0)):
-        assert seq_of(client) == seq
-        keyboard, terminal = pty.openpty()
-        os.write(keyboard, answer)
-        command = [*program("kvnode"), "recover", "--undo", "flush"]
-        assert subprocess.call(command, stdin=terminal, env=node_environment(), timeout=HANG_S) == code
-        os.close(keyboard)
-        os.close(terminal)
-    assert client.get("string") == b"old"
-
-
-def test_a_restricted_user_recovers_its_keys_through_a_tunnel_to_a_follower(tmp_path, clusters):
-    rules = "~l* %R~* +info +backup +select +@read +@write +@transaction"
-    Path("users").write_text(f"user default on nopass ~* &* +@all\nuser shop on >secret-word {rules}\n")
-    authority = Authority(tmp_path / "ca")
-    clusters.append(cluster := FarCluster(tmp_path / "far", options={"acl_file": tmp_path / "users"}))
-    started(cluster.with_tls(authority))
-    client = cluster.client("A", **cluster.credentials)
-    write_keys(client, "list", "large", "string")
-    client.flushall()
-    with tunnel(cluster.address(cluster.followers()[0])) as address:
-        access = "--node", f"rediss://shop:secret-word@{address}", "--tls-ca-file", cluster.credentials["ssl_ca_certs"]
-        assert "NOPERM" in recover(*access, *UNDO, code=2)
-        output = recover(*access, "--match", "l*")
-        assert "secret-word" not in output
-        (command,) = commands_in(output)
-        command.remove("--ask-password")
-        Path("password").write_text("secret-word")
-        recover(*command, "--password-file", "password", "--yes")
-    assert sorted(client.keys()) == [b"large", b"list"]
+    assert seq_of(client) == seq

@@ -3,8 +3,6 @@
 import json
 import re
 import shlex
-import subprocess
-import time
 
 import pytest
 
@@ -15,6 +13,7 @@ from kvnode.admin.recover.recovery import Recovery
 from kvnode.admin.recover.writing import merging, streams
 from kvnode.log.files import REAL
 from tests.support.cli.recovering import (
+    COMPACTING,
     LARGE,
     UNDO,
     at_transaction,
@@ -26,9 +25,6 @@ from tests.support.cli.recovering import (
     seq_of,
 )
 from tests.support.cli.running import output_of
-from tests.support.cluster.fixtures import started
-from tests.support.cluster.harness import HANG_S, eventually, node_environment, program
-from tests.support.cluster.migration import nodes
 
 MERGE = *UNDO, "--merge"
 OLD = [b"%03d" % number for number in range(100)]
@@ -57,10 +53,10 @@ def drain(client):
     return client.lpop("queue", 10_000) or []
 
 
-def test_the_printed_command_merges_every_type(client):
+def test_the_printed_command_merges_every_type(tools, client):
     add_to_all(client, OLD)
     client.flushall()
-    time.sleep(0.002)  # The stream's next id must be a later one.
+    tools.sleep(0.002)  # The stream's next id must be a later one.
     add_to_all(client, [b"new"])
     (command,) = commands_in(recover(*UNDO))
     assert contents(client) == [[b"new"]] * 6
@@ -131,15 +127,16 @@ def test_a_list_from_a_point_in_time_is_not_merged(client):
 
 
 @pytest.mark.parametrize(
-    "evidence", ["log", "log after the source", "ledger", pytest.param("compacted", marks=pytest.mark.slow)]
+    ("evidence", "tools"),
+    [
+        pytest.param(evidence, COMPACTING if evidence == "compacted" else {}, id=evidence)
+        for evidence in ("log", "log after the source", "ledger", "compacted")
+    ],
+    indirect=["tools"],
 )
-def test_no_job_is_delivered_twice_however_the_command_is_repeated(make_cluster, monkeypatch, tmp_path, evidence):
+def test_no_job_is_delivered_twice_however_the_command_is_repeated(tools, client, monkeypatch, tmp_path, evidence):
     monkeypatch.setattr(merging, "PIECE_ELEMENTS", 20)
     monkeypatch.setattr(values, "BATCH_WEIGHT", 1)
-    options = {"retain_bytes": 0, "checkpoint_min_bytes": 4096} if evidence == "compacted" else {}
-    cluster = started(make_cluster("A", options))
-    monkeypatch.setenv("KVCLIENT_NODES", nodes(cluster)[1])
-    client = cluster.client("A")
     client.rpush("queue", *OLD)
     client.flushall()
     undo = "--undo", seq_of(client), "--yes"
@@ -151,13 +148,13 @@ def test_no_job_is_delivered_twice_however_the_command_is_repeated(make_cluster,
     delivered = drain(client)
     assert 0 < len(delivered) < len(OLD)
     if evidence == "compacted":
-        compact(client)
+        compact(tools, client)
     with monkeypatch.context() as elsewhere:
         if evidence.startswith("log"):
             elsewhere.setenv("XDG_STATE_HOME", str(tmp_path / "another machine"))
         recover(*undo, "--match", "q*")
     if evidence == "compacted":
-        compact(client)
+        compact(tools, client)
     for words in ((*undo, "--merge"), (*undo, "--match", "queue"), ("--until-seq", undo[1] - 1, *undo[2:])):
         delivered += drain(client)
         assert "recovered before" in recover(*words)
@@ -194,10 +191,10 @@ def test_a_plan_is_not_written_after_a_colleagues_recovery(client, monkeypatch, 
     assert drain(client) == OLD
 
 
-def test_a_jobs_data_is_written_before_its_queue(single, client):
+def test_a_jobs_data_is_written_before_its_queue(tools, client):
     client.rpush("a queue", "7")
     client.zadd("a schedule", {"7": 1})
-    single.client("A", db=1).hset("job:7", "data", "x" * 5000)
+    tools.client(db=1).hset("job:7", "data", "x" * 5000)
     client.flushall()
     output_of("config", "set", "value_bytes_max", "2000")
     assert "a worker would drop that job" in recover(*UNDO, code=1)
@@ -295,18 +292,15 @@ def test_a_stream_keeps_old_and_live_groups_and_the_latest_entry(client, monkeyp
 
 
 @pytest.mark.parametrize(("id", "reason"), [("1-0", "its ids have restarted"), ("4-0", "would never get the old ones")])
-def test_a_stream_that_cannot_be_merged_is_left_to_a_branch(client, id, reason):
+def test_a_stream_that_cannot_be_merged_is_left_to_a_branch(tools, client, id, reason):
     old_stream(client)
     client.xadd("stream", {"age": "new"}, id)
     read(client, "recreated")
     output = recover(*MERGE, code=1)
-    command = re.search(f"{reason}.*\n  kvnode (branch .*)", output, re.DOTALL)[1]
+    command = re.search(f"{reason}.*\n  kvnode branch (.*)", output, re.DOTALL)[1]
     recover()
-    consume = *program("kvclient"), "raw", "XREADGROUP", "GROUP", "recreated", "worker", "STREAMS", "stream", ">"
-    words = [*program("kvnode"), *shlex.split(command), "--", *consume]
-    assert (
-        subprocess.check_output(words, env=node_environment(), timeout=HANG_S).split() == b"stream 3-0 age old".split()
-    )
+    with tools.branch(*shlex.split(command)) as worker:
+        assert worker.xreadgroup("recreated", "worker", {"stream": ">"}) == [[b"stream", [(b"3-0", {b"age": b"old"})]]]
     assert (client.xlen("stream"), client.dbsize()) == (1, 1)
 
 
@@ -378,7 +372,7 @@ def test_cache_keys_return_only_on_request(client):
     assert client.get("page:1") == b"old price"
 
 
-def test_the_printed_commands_bring_back_evicted_jobs_and_no_page(client):
+def test_the_printed_commands_bring_back_evicted_jobs_and_no_page(tools, client):
     for number in range(500):
         client.hset(f"{{shop}}:job:{number}", "data", number)
     client.rpush("{shop}:waiting", *range(500))
@@ -386,7 +380,7 @@ def test_the_printed_commands_bring_back_evicted_jobs_and_no_page(client):
     client.set("page:1", "old price")
     jobs = client.keys("{shop}:*")
     client.execute_command("CONFIG CLUSTERSET maxmemory_policy allkeys-lru maxmemory 1")
-    eventually(lambda: not client.dbsize(), "all keys are evicted")
+    tools.cluster.run_until(lambda: not client.dbsize())
     client.execute_command("CONFIG CLUSTERUNSET maxmemory_policy maxmemory")
     client.rpush("mail", "new")
     for command in commands_in(recover()) * 2:
