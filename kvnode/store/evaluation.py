@@ -170,6 +170,12 @@ class Evaluation(View):
         self.apply(("DEL", key))
         self.notify(events.GENERIC, b"del", key)
 
+    def apply_deletion(self, effect: Entry) -> None:
+        """Apply EMPTY or RENAMED, which record why a key is deleted.
+
+        Safety: below cluster version 6, a member may not know them, so DEL is logged instead."""
+        self.apply(effect if self.keyspace.version >= versions.DELETION_CAUSES else ("DEL", effect[1]))
+
     def touch(self, key: bytes) -> None:
         """Abort the watchers of a key that is written without an effect, unless the command is rolled back."""
         if self.watches.of and (self.keyspace.number, key) in self.watches.of:

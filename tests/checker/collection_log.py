@@ -82,7 +82,7 @@ def _applied(old: Any, effect: Entry) -> Any:
         case ["XGROUP", _, _, last_id, _]:
             stream = old or Stream()
             return stream._replace(delivered=sum(id_order(id_) <= id_order(last_id) for id_, _ in stream.entries))
-        case ["DEL", _]:
+        case ["DEL", _] | ["EMPTY", _, _]:
             return None
     raise ValueError(f"no collection workload causes this effect: {effect!r:.200}")
 

@@ -39,7 +39,7 @@ def after_effect(state: State, database: int, effect: Any) -> State:
     elif verb == "RENAME":
         state[database, operands[0]] = state.pop((database, key))
     else:
-        for name in {"HDEL": operands, "DEL": [*fields]}[verb]:
+        for name in {"HDEL": operands, "DEL": [*fields], "RENAMED": [*fields]}[verb]:
             del fields[name]
     return live(state)
 

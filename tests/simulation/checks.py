@@ -46,6 +46,7 @@ Other modules check the remaining invariants:
     S39  Undoing entries of the committed log gives what they removed (undo_checks.py).
     S40  Only the keys that the log declares as cache are evicted (eviction.py).
     S41  USAGE reports the keys and the depths of queues that the log gives (usage.py).
+    S42  EMPTY and RENAMED are true, and are logged only from cluster version 6 on (deletion_checks.py).
 """
 
 from __future__ import annotations

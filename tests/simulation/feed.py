@@ -12,7 +12,7 @@ from tests.simulation.checks import Checks
 from tests.simulation.feed_checks import SETTING, FeedChecks
 from tests.simulation.feed_clients import Reader, Writer, committed_end
 from tests.simulation.host import Host
-from tests.simulation.model import EVENT_CHANNELS, EVENTS_DROPPED, RECEIPTS, effects_of
+from tests.simulation.model import CAUSED_DELETIONS, EVENT_CHANNELS, EVENTS_DROPPED, RECEIPTS, effects_of
 from tests.simulation.network import Connection
 from tests.simulation.world import Violation
 
@@ -21,6 +21,7 @@ STALL_MS_MAX = 30_000.0
 STEP_MS_MAX = 600_000.0
 """Tiny pages from a slow disk take long."""
 NOTIFIED_VERBS = ("SET", "UPD", "APPEND", "DEL", "RENAME", "HSET", "LPUSH", "RPUSH", "LPOP", "RPOP", "ZADD", "XADD")
+NOTIFIED_VERBS += CAUSED_DELETIONS
 
 
 class Feed:

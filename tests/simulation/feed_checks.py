@@ -17,7 +17,7 @@ import msgpack
 
 from kvnode.log.record import Record
 from kvnode.store.keyspace import KeySpace
-from tests.simulation.model import FLUSHES, WITHOUT_KEYS, effects_of
+from tests.simulation.model import DELETIONS, FLUSHES, WITHOUT_KEYS, effects_of
 from tests.simulation.world import Violation, World
 from tests.support.key_space import content
 
@@ -123,7 +123,7 @@ def _visible(effect: Any, prefix: bytes) -> list[Any]:
         return []
     if not effect[1].startswith(prefix):
         return [("RELOAD", effect[2])] if verb == "RENAME" and effect[2].startswith(prefix) else []
-    if verb == "RENAME" and not effect[2].startswith(prefix):
+    if verb in DELETIONS or (verb == "RENAME" and not effect[2].startswith(prefix)):
         return [("DEL", effect[1])]
     if verb == "XLOAD":
         return [_stream_change(*effect[1:3], *pair) for pair in zip(effect[3::2], effect[4::2], strict=True)]

@@ -39,6 +39,9 @@ WRITES = (
     "RENAME {key} {other}",
     "SET {key} value{n}; RENAME {key} {other}",
     "COPY {key} {other} DB 7 REPLACE",
+    "MOVE {key} 7",
+    "DEL {key}; RPUSH {key} a {n}; LTRIM {key} 1 0",
+    "SPOP {key} 2; ZREMRANGEBYSCORE {key} -inf inf",
 )
 
 

@@ -20,7 +20,7 @@ from kvnode.log.record import Record
 from tests.checker.models import KINDS
 from tests.simulation.bank_clients import amount
 from tests.simulation.clients import ACCOUNTS, ANY, COUNTERS, Request
-from tests.simulation.model import FLUSHES, RECEIPTS, Model, effects_of
+from tests.simulation.model import CAUSED_DELETIONS, FLUSHES, RECEIPTS, Model, effects_of
 from tests.simulation.world import Violation
 
 NOT_APPLIED = ("CLUSTERDOWN", "LOADING", "MISCONF", "ERR max number")
@@ -129,7 +129,7 @@ class History:
             key, value = operands
             self._put(seq, key, self._now.get(key, b"") + value)
             found |= {value} if value[:1] == b"t" else set()
-        elif verb == "DEL":
+        elif verb in ("DEL", *CAUSED_DELETIONS):
             self._put(seq, operands[0], None)
             self.deletions[operands[0]].append(seq)
         elif verb in ("HSET", "HDEL") and operands[0] == CACHED_HASH and b"cached" in operands:

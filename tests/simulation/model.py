@@ -18,6 +18,8 @@ Key = tuple[int, bytes]
 """The number of a database and a key in it."""
 Id = tuple[int, ...]
 FLUSHES = ("FLUSHALL", "FLUSHDB")
+CAUSED_DELETIONS = ("EMPTY", "RENAMED")
+DELETIONS = ("DEL", "EVICT", *CAUSED_DELETIONS)
 WITHOUT_KEYS = ("NOOP", "CHECKPOINT", "LEVEL", "VERSION", "IDENTITY", "MEMBERS", "SETTING", "SCRIPTLOAD", "SCRIPTFLUSH")
 WITHOUT_KEYS += ("FUNCTIONLOAD", "FUNCTIONDELETE")
 WITHOUT_EFFECT = (*WITHOUT_KEYS, "EXPIREAT", "PERSIST", "HEXPIREAT", "HPERSIST")
@@ -138,9 +140,11 @@ def _changed(old: Any, verb: str, operands: list[Any]) -> Any:
     """Return a key's value after an effect. Raises ValueError if the effect makes no sense."""
     if verb in ("SET", "APPEND", "SETRANGE"):
         return b""
-    if old is None and verb in ("UPD", "DEL", "EVICT", "RENAME", "HDEL", "SREM", "ZREM", "ZREMRANGE", "LPOP", "RPOP"):
+    if old is None and verb in ("UPD", *DELETIONS, "RENAME", "HDEL", "SREM", "ZREM", "ZREMRANGE", "LPOP", "RPOP"):
         raise ValueError("the log changes a missing key")
-    if verb in ("UPD", "DEL", "EVICT"):
+    if verb == "EMPTY" and operands != [len(old)]:
+        raise ValueError(f"S42 the emptied key had {len(old)} elements")
+    if verb in ("UPD", *DELETIONS):
         return b"" if verb == "UPD" else None
     if verb in ("HSET", "SADD"):
         return (old or frozenset()).union(operands[:: 2 if verb == "HSET" else 1])

@@ -21,6 +21,7 @@ from tests.simulation.bank_clients import BankClient
 from tests.simulation.caches import Caches
 from tests.simulation.checks import Checks
 from tests.simulation.clients import Client, DeposedLeaderReader, Request
+from tests.simulation.deletion_checks import check_deletions
 from tests.simulation.eviction import Evictions
 from tests.simulation.expiry_clients import ExpiryClient
 from tests.simulation.fault_model import FaultModel
@@ -161,6 +162,7 @@ class Simulation:
         if self.evictions:
             self.evictions.check(self._committed_records())
         check_history(self._committed_records(), self.history, world.rolled_back_at)
+        check_deletions(world, self._committed_records())
         if self.options.archives:
             check_undo(world, self._committed_records())
         if self.usage:

@@ -16,6 +16,8 @@ from kvnode.node.queues.receipts import Receipts
 from kvnode.node.sessions import gate
 from kvnode.node.sessions.client_pause import ClientPause
 from kvnode.node.sessions.gate import Gate
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.keyspace import EFFECTS
 from kvnode.versions import SUPPORTED
 from tests.simulation.options import NEVER, draw
 from tests.simulation.report import how_to_reproduce
@@ -44,6 +46,7 @@ ARCHIVE = SETTINGS | {"archives": True, "network_ms": 10}
 STALE = {"job_workers": 0, "change_every_ms": 300, "stale_every_ms": 2000, "safety_ms": 10_000, "is_named": True}
 UNNAMED = STALE | {"is_named": False}
 MEMORY = {"fills_memory": True, "changes_settings": True, "client_pause_every_ms": NEVER}
+FEED = {"readers": 1, "job_workers": 0, "client_pause_every_ms": NEVER, "safety_ms": 3000}
 EVICTION = MEMORY | {"evicts": True, "job_workers": 0, "safety_ms": 4000}
 
 
@@ -102,6 +105,14 @@ def test_the_checks_detect_the_eviction_of_an_undeclared_key(monkeypatch) -> Non
         run_calm_seeds(EVICTION)
 
 
+def test_the_checks_detect_a_deletion_cause_below_version_6(monkeypatch) -> None:
+    monkeypatch.setattr(Evaluation, "apply_deletion", Evaluation.apply)
+    for verb in ("EMPTY", "RENAMED"):
+        monkeypatch.setattr(EFFECTS[verb], "version", 0)
+    with pytest.raises(Violation, match="S42"):
+        run_calm_seeds(FEED | {"first_version": 5})
+
+
 def test_the_checks_detect_a_queue_that_usage_misses(monkeypatch) -> None:
     monkeypatch.setattr("kvnode.node.usage.census.queues_in", lambda *_: [])
     with pytest.raises(Violation, match="S41"):
@@ -152,6 +163,7 @@ def test_the_checks_detect_a_founder_that_does_not_wait_for_its_listed_members(m
         (PAUSES, {"client pauses", "jobs recorded", "jobs dropped by workers", "receipts returned"}),
         (USERS, {"commands of cluster users allowed", "commands of cluster users denied"}),
         (EVICTION, {"keys evicted"}),
+        (FEED, {"deletions logged as EMPTY", "deletions logged as RENAMED"}),
         *size([], [(SETTINGS, {"cluster settings changed", "cluster settings checked"})]),
         *size([], [(MEMORY, {"writes refused at maxmemory", "turns with a full margin"})]),
         *size([], [({"script_every_ms": 500}, {"scripts killed"})]),

@@ -26,7 +26,7 @@ def check_undo(world: World, records: list[Record]) -> None:
         ((db, effect[1]), seq)
         for seq, entry in entries
         for db, effect in [unwrap(entry)]
-        if (effect[0] == "DEL" or removed_count(effect)) and Scope(None, None).has(db, effect[1])
+        if (effect[0] in ("DEL", "EMPTY") or removed_count(effect)) and Scope(None, None).has(db, effect[1])
     ]
     world.random("undo").shuffle(removals)
     if not (names := {seq: name for name, seq in dict(removals).items()}):

@@ -274,7 +274,7 @@ class Worker:
             return Call(self._read_streams(keys, timeout_ms), timeout_ms=timeout_ms)
         if timeout_ms is None:
             if kind == "zset":
-                return Call(pick(([b"ZPOPMIN", keys[0]], [b"ZREMRANGEBYRANK", keys[0], b"1", b"2"])))
+                return Call(pick(([b"ZPOPMIN", keys[0]], [b"ZREMRANGEBYRANK", keys[0], pick((b"0", b"1")), b"2"])))
             return Call(pick(([b"LPOP", keys[-1]], [b"RPOP", keys[0], b"2"])))
         seconds = b"%g" % (timeout_ms / 1000)
         if kind == "zset":

@@ -13,6 +13,8 @@ matches only some of them, the text shows those with a count, such as `TX 1/3`. 
 operands as "args", so that an older tool can read a newer log.
 
 An effect outside database 0 is shown as `IN 1 SET k v` in text, and has "db" in JSON.
+
+EMPTY and RENAMED are shown as DEL, which scripts look for. In JSON, "logged_as" has their own verb.
 """
 
 from __future__ import annotations
@@ -48,6 +50,7 @@ _SEPARATES = re.compile('[ ";]')
 
 TRANSACTION = "TX"
 IN_DATABASE = "IN"
+SHOWN_AS_DEL = ("EMPTY", "RENAMED")
 HEADING = f"{'seq':>{SEQ_WIDTH}} {'term':>{TERM_WIDTH}}  {'time':<24}  {'verb':<{VERB_WIDTH}} key value"
 
 
@@ -207,6 +210,8 @@ def _verb_and_rest(entry: Any, limit: int | None, shown: Sequence[Any] | None = 
         verb, *operands = _checked(entry)
         if verb == MEMBERS and (membership := last_membership([entry])):
             return verb, escape(membership_text(membership))
+        if verb in SHOWN_AS_DEL and named_operands(verb, operands):
+            verb, operands = "DEL", operands[:1]
         if verb == "EXPIREAT" and len(operands) == 2 and isinstance(operands[1], int):
             operands[1] = moment(operands[1])
         if verb == "HEXPIREAT":
@@ -231,6 +236,8 @@ def _as_object(entry: Any) -> dict[str, Any]:
     named = named_operands(verb, operands)
     if named is None:
         return {"verb": plain(verb), "args": operands}
+    if verb in SHOWN_AS_DEL:
+        return {"verb": "DEL", **named, "logged_as": verb}
     return {"verb": verb, **named}
 
 

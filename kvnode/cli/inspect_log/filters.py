@@ -2,7 +2,7 @@
 
 A transaction matches a verb, database or key filter if one of its effects does. The same effect must match all three.
 FLUSHALL matches every key, FLUSHDB every key of its database, and RENAME both of its keys. Messages and scripts belong
-to no database.
+to no database. The verb DEL also matches EMPTY and RENAMED.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from kvnode.cli.inspect_log.entries import IN_DATABASE, TRANSACTION, database_of, effects_of
+from kvnode.cli.inspect_log.entries import IN_DATABASE, SHOWN_AS_DEL, TRANSACTION, database_of, effects_of
 from kvnode.log.record import Record
 from kvnode.store.keyspace import DATABASE_EFFECTS, EFFECTS
 
@@ -67,7 +67,8 @@ class Choice:
         if not isinstance(effect, list | tuple) or not effect or not isinstance(effect[0], str):
             return False
         verb = effect[0]
-        if not (is_any_verb or verb in self.verbs or (number and IN_DATABASE in self.verbs)):
+        is_wanted = is_any_verb or verb in self.verbs or (verb in SHOWN_AS_DEL and "DEL" in self.verbs)
+        if not (is_wanted or (number and IN_DATABASE in self.verbs)):
             return False
         if verb == "FLUSHALL" or (self.key is None and self.db is None):
             return True

@@ -53,6 +53,10 @@ WRITES = [
     "ACL SETUSER former@ off",
     "ACL SETUSER watcher@ off +usage +acl|oldlogins +config|cachekeys",
     "MSET cache:page@ v cache:lock@ v",
+    "RPUSH emptied@ a b",
+    "LTRIM emptied@ 1 0",
+    "SET source@ v",
+    "RENAME source@ renamed@",
 ]
 """These run before and after the checkpoint, with 1 and 2 in place of @."""
 READS = [

@@ -52,7 +52,7 @@ def _effects(entry: Sequence[Any], database: int = 0) -> Iterator[tuple[Any, ...
 def check_feed(changes: Changes, entries: Entries) -> None:
     """Check that a reader got each change of the log once, in order. It may have read further."""
     logged = [
-        (seq, database, b"DEL" if verb == b"EVICT" else verb, *rest)
+        (seq, database, *((b"DEL", rest[0]) if verb in (b"EVICT", b"EMPTY", b"RENAMED") else (verb, *rest)))
         for seq, entry in entries
         for database, verb, *rest in _effects(entry)
     ]

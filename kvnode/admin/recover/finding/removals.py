@@ -22,7 +22,9 @@ _ENQUEUEING = frozenset({"LPUSH", "RPUSH", "ZADD"})
 
 
 def effects_in(entry: Entry) -> Effects:
-    return [*map(unwrap, entry[1])] if entry[0] == "TX" else [unwrap(entry)]
+    """Return the effects of an entry, with DEL in place of EMPTY and RENAMED."""
+    effects = map(unwrap, entry[1]) if entry[0] == "TX" else [unwrap(entry)]
+    return [(db, ("DEL", each[1]) if each[0] in ("EMPTY", "RENAMED") else each) for db, each in effects]
 
 
 def flushed_by(db: int, effect: Entry) -> range:

@@ -224,7 +224,7 @@ def _pop(store: Evaluation, key: bytes, count: int) -> LongCommand:
         return Members(found)
     reply = yield from list_members(store, members, dicts_of(store, key))
     if members.count:
-        store.apply(("DEL", key))
+        store.apply_deletion(("EMPTY", key, members.count))
         store.notify(events.SET, b"spop", key)
     return reply
 

@@ -34,6 +34,9 @@ def line(entry: Any, width: int | None = None, effects: list[Any] | None = None)
     [
         (["SET", b"testKey", b"testValue"], "SET      testKey testValue"),
         (["DEL", b"k"], "DEL      k"),
+        (["EMPTY", b"k", 3], "DEL      k"),
+        (["IN", 1, ["RENAMED", b"k"]], "IN 1     DEL k"),
+        (["EMPTY", b"k"], "EMPTY    k"),
         (["NOOP"], "NOOP"),
         (["FLUSHALL"], "FLUSHALL"),
         (["SET", b"k", b""], 'SET      k ""'),
@@ -76,6 +79,8 @@ def test_the_heading_is_aligned_with_its_columns() -> None:
         (["SET", b"k", b"v"], {"verb": "SET", "key": "k", "value": "v"}),
         (["SET", b"k", b"\xff"], {"verb": "SET", "key": "k", "value": {"base64": "/w=="}}),
         (["DEL", b"k"], {"verb": "DEL", "key": "k"}),
+        (["EMPTY", b"k", 3], {"verb": "DEL", "key": "k", "count": 3, "logged_as": "EMPTY"}),
+        (["RENAMED", b"k"], {"verb": "DEL", "key": "k", "logged_as": "RENAMED"}),
         (["NOOP"], {"verb": "NOOP"}),
         (
             ["TX", [["UPD", b"a", b"1"], ["FLUSHALL"]]],

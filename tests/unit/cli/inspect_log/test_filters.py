@@ -79,3 +79,10 @@ def test_the_record_prefilter_misses_no_match(entries: list[Any], key: bytes) ->
     record = encode(0, 1, 1, 0, 0, entries)
     choice = Choice(key=key)
     assert len(list(choice.matches(record))) == sum(choice.pick(entry) is not None for entry in entries)
+
+
+def test_del_also_finds_emptied_and_renamed_keys() -> None:
+    effects = [["DEL", b"a"], ["EMPTY", b"b", 2], ["IN", 1, ["RENAMED", b"b"]], ["EVICT", b"b"]]
+    assert Choice(verbs=frozenset({"DEL"})).pick(["TX", effects]) == effects[:3]
+    assert Choice(verbs=frozenset({"DEL"}), key=b"b").pick(["TX", effects]) == effects[1:3]
+    assert Choice(verbs=frozenset({"EMPTY"})).pick(["TX", effects]) == effects[1:2]

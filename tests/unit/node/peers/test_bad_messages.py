@@ -275,6 +275,12 @@ def test_record_with_an_invalid_entry_is_refused(cluster: Cluster) -> None:
     check_healthy(cluster)
 
 
+def test_a_record_with_a_malformed_deletion_is_refused(cluster: Cluster) -> None:
+    for verb, *count in (["EMPTY"], ["EMPTY", b"1"], ["EMPTY", -1], ["RENAMED", 1]):
+        check_refused(cluster, payloads(cluster["B"].raft.index, [[verb, b"before", *count]]))
+    check_healthy(cluster)
+
+
 def test_a_record_with_a_field_of_another_type_is_refused(cluster: Cluster) -> None:
     good = payloads(cluster["B"].raft.index, [["SET", b"k", b"v"]])
     for position in range(7):
