@@ -36,8 +36,3 @@ def parse_claims(value: bytes) -> dict[int, int]:
 
 def format_claims(claims: Mapping[int, int]) -> bytes:
     return " ".join(f"{term}:{checksum:08x}" for term, checksum in claims.items()).encode()
-
-
-def is_foreign_claim(term: int, checksum: int, own: Mapping[int, int]) -> bool:
-    """Whether the cluster with the claims `own` has not made this one, rather than forgotten it."""
-    return own.get(term) != checksum and (len(own) < CLAIMS_MAX or term >= min(own))

@@ -7,12 +7,13 @@ from math import inf
 from kvnode.admin.archive.guard import HistoryGuard, check_claims
 from kvnode.admin.archive.patrol import Patrol
 from kvnode.admin.archive.upstream import CompactedError, ContradictedError, Download, Upstream
+from kvnode.admin.archive.writing import WritableFolder
 from kvnode.admin.errors import Failure
 from kvnode.admin.formatting import moment
 from kvnode.admin.history.archive import catalog
 from kvnode.admin.history.archive.catalog import Catalog
 from kvnode.admin.history.archive.contents import Header
-from kvnode.admin.history.archive.folder import Folder, UnusableError
+from kvnode.admin.history.archive.folder import UnusableError
 from kvnode.admin.history.archive.names import Base, Run, SkipMarker
 from kvnode.admin.reporter import Reporter
 from kvnode.log.mark import BEGINNING, RecordEnd
@@ -28,7 +29,7 @@ class Archiver:
 
     `end` and `end_ms` are the newest archived state. Safety: They come from the cluster, or it has confirmed them."""
 
-    def __init__(self, folder: Folder, reporter: Reporter) -> None:
+    def __init__(self, folder: WritableFolder, reporter: Reporter) -> None:
         self.folder = folder
         self.guard = HistoryGuard(folder)
         self.end, self.end_ms = BEGINNING, 0

@@ -1,7 +1,6 @@
 """Compares an archiver's folder with its cluster, and records a contradiction for other archivers and for readers.
 
-While the cluster has its log, checksums show whose the objects are. After compaction, only the claims do
-(node/commands/archive_claims.py).
+history/relation.py explains the checksums and the claims by which they are compared.
 """
 
 from __future__ import annotations
@@ -11,13 +10,14 @@ from bisect import bisect_left
 from contextlib import suppress
 
 from kvnode.admin.archive.upstream import ContradictedError, Upstream
+from kvnode.admin.archive.writing import WritableFolder
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.history.archive.catalog import Catalog
 from kvnode.admin.history.archive.folder import Folder
 from kvnode.admin.history.archive.histories import Histories
-from kvnode.admin.history.archive.names import CONFLICTS, Base, Conflict, Point, Run
+from kvnode.admin.history.archive.names import CONFLICTS, Base, Claim, Conflict, Point, Run
+from kvnode.admin.history.relation import foreign_claim
 from kvnode.log.mark import RecordEnd
-from kvnode.store.setting_names import is_foreign_claim
 
 _UNKNOWN = Point(0, 0)
 
@@ -26,16 +26,14 @@ def check_claims(folder: Folder, upstream: Upstream) -> None:
     """Raise ContradictedError if the folder has a claim that the cluster never made. Raises Failure."""
     # A claim is committed before it is stored, so in this order another archiver's new one is never taken as foreign.
     stored = folder.claims()
-    own = upstream.claims() if stored else {}
-    for claim in stored:
-        if is_foreign_claim(claim.term, claim.checksum, own):
-            raise ContradictedError(f"{claim.name} shows uploads from a term that this cluster never archived")
+    if stored and (claim := foreign_claim(stored, upstream.claims())):
+        raise ContradictedError(f"{Claim(*claim).name} shows uploads from a term that this cluster never archived")
 
 
 class HistoryGuard:
     """`is_disputed` says whether clusters with different histories have used the folder. The methods raise Failure."""
 
-    def __init__(self, folder: Folder) -> None:
+    def __init__(self, folder: WritableFolder) -> None:
         self._folder = folder
         self.is_disputed = False
 

@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 
+from kvnode.admin.archive.writing import WritableFolder
 from kvnode.admin.errors import Failure
 from kvnode.admin.history.archive import catalog
 from kvnode.admin.history.archive.catalog import Catalog
 from kvnode.admin.history.archive.contents import Batch
-from kvnode.admin.history.archive.folder import Folder
 from kvnode.admin.history.archive.histories import Histories
 from kvnode.admin.history.archive.names import Base, Run
 from kvnode.log.record import BadRecord
@@ -25,7 +25,7 @@ GAP_KEEP_MS = 86_400_000
 """The history before a gap is kept at least this long."""
 
 
-def prune(folder: Folder, newest: Catalog, keep_ms: int, now_ms: int) -> bool:
+def prune(folder: WritableFolder, newest: Catalog, keep_ms: int, now_ms: int) -> bool:
     """Delete the oldest objects that the last `keep_ms` do not need. Return whether there were any. Raises Failure."""
     if not newest.bases:
         return False
@@ -61,7 +61,7 @@ def _oldest_needed(found: Catalog, since_ms: int, now_ms: int) -> Base | None:
     return max(old, default=None)
 
 
-def merge(folder: Folder, found: Catalog, now_ms: int) -> None:
+def merge(folder: WritableFolder, found: Catalog, now_ms: int) -> None:
     """Replace the small runs of each past hour in a catalog by large ones. Raises Failure."""
     if Histories(folder, found).are_several():
         return
@@ -73,7 +73,7 @@ def merge(folder: Folder, found: Catalog, now_ms: int) -> None:
             folder.delete([run.name for run in runs])
 
 
-def _join(folder: Folder, runs: list[Run]) -> Run:
+def _join(folder: WritableFolder, runs: list[Run]) -> Run:
     joined = Batch()
     for run, batch in folder.read_runs(runs):
         try:
@@ -103,7 +103,7 @@ def _groups(found: Catalog, now_ms: int) -> Iterator[list[Run]]:
     yield group
 
 
-def _delete_contained(folder: Folder, found: Catalog) -> None:
+def _delete_contained(folder: WritableFolder, found: Catalog) -> None:
     """Delete the runs that an interrupted merge or a second archiver has left."""
     contained: dict[Run, list[Run]] = {}
     for run in found.runs:

@@ -13,12 +13,11 @@ from typing import NoReturn, TypeVar
 from kvnode.admin.archive.archiver import LOOK_S, Archiver
 from kvnode.admin.archive.pruning import merge, prune
 from kvnode.admin.archive.upstream import Upstream
+from kvnode.admin.archive.writing import DeletionRefusedError, WritableFolder
 from kvnode.admin.cluster.retrying import Retrier
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.history.archive.catalog import Catalog
 from kvnode.admin.history.archive.folder import (
-    DeletionRefusedError,
-    Folder,
     UnusableError,
     identities_in,
     is_cluster_folder,
@@ -136,7 +135,8 @@ class Service:
         if self._archiver is None or self._archiver.folder.identity != identity:
             with suppress(StrayKey):
                 self._note_other_clusters(identity)
-            self._archiver = Archiver(Folder(store, identity, self._reporter.warn, self._system), self._reporter)
+            folder = WritableFolder(store, identity, self._reporter.warn, self._system)
+            self._archiver = Archiver(folder, self._reporter)
         return self._archiver
 
     def _note_other_clusters(self, identity: str) -> None:
@@ -205,10 +205,10 @@ class Service:
         if errors:
             raise errors[0]
 
-    def _merge(self, folder: Folder, found: Catalog) -> None:
+    def _merge(self, folder: WritableFolder, found: Catalog) -> None:
         self._unless_locked("merging", partial(merge, folder, found, self._system.wall_ms()))
 
-    def _prune(self, folder: Folder, newest: Catalog, is_continuous: bool) -> None:
+    def _prune(self, folder: WritableFolder, newest: Catalog, is_continuous: bool) -> None:
         """A single run has no next round, so it prunes until nothing is left."""
         if self._keep_ms is not None:
             step = partial(prune, folder, newest, self._keep_ms, self._system.wall_ms())

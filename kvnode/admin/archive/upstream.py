@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from typing import NamedTuple, TypeVar
+from weakref import WeakSet
 
 from kvclient import requests
 from kvclient.cluster.node_info import NO_INFO, NodeInfo, Roster
@@ -28,6 +29,7 @@ from kvnode.admin.history.archive import catalog
 from kvnode.admin.history.archive.contents import Batch, empty_checkpoint
 from kvnode.admin.history.archive.folder import IDENTITY
 from kvnode.admin.history.archive.names import Claim
+from kvnode.admin.history.relation import Outline, Relation, outline_of_member, relate
 from kvnode.config.members import Address, parse_address
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
@@ -72,7 +74,8 @@ class Upstream:
         self._connector = connector  # pinned to the cluster that was found
         self._is_found = False  # After every member has failed, the cluster is looked for again.
         self._fetcher = LogFetcher(self.system, (), self._connect)
-        self._confirmed: ClientPortTransport | None = None  # the last connection that has answered a linearizable read
+        # The connections that have answered a linearizable read. A closed one must not be kept, with its buffer.
+        self._confirmed: WeakSet[ClientPortTransport] = WeakSet()
         self._last_info = NO_INFO
         self.commit_seq = 0  # as some member has reported it last
         self._leader_tried = 0, 0.0  # the term and the time of the last attempt to move to the leader
@@ -118,11 +121,12 @@ class Upstream:
 
     def _fetch(self, end: RecordEnd, connection: ClientPortTransport) -> Batch:
         # Safety: A member that restarts on a diverged log trusts it until it meets the leader, which a read requires.
-        info = self._info(connection) if connection is self._confirmed else self._info_after_read(connection)
+        info = self._info(connection) if connection in self._confirmed else self._info_after_read(connection)
         # Safety: BACKUP also returns uncommitted records. Only those up to this node's earlier commit index are taken.
         batch = Batch(end)
         commit_seq = min(info.commit_seq, info.durable_seq)
-        if commit_seq <= end.seq and (info.applied_seq, info.log_checksum) != (end.seq, f"{end.checksum:08x}"):
+        member = outline_of_member(info, connection.fetch)
+        if commit_seq <= end.seq and relate(member, Outline(end)) is not Relation.SAME:
             self._confirm(end.seq, end.checksum, connection)
         while (seq := batch.end.seq) < commit_seq and batch.size < catalog.OBJECT_BYTES:
             answer = connection.fetch(seq, batch.end.checksum)
@@ -151,11 +155,10 @@ class Upstream:
             if info.claims_to_lead and info.last_seq < seq:
                 raise ContradictedError(f"the leader's log ends before seq {seq}, which the archive has")
             raise Failure(f"it has committed only seq {commit_seq}, but the archive has seq {seq}")
-        if info.applied_seq == seq:
-            if info.log_checksum != f"{checksum:08x}":
-                raise _why_nothing(DIFFERS, seq, info)
-        elif not (answer := connection.fetch(seq, checksum)).records:
-            raise _why_nothing(answer.why, seq, info)
+        fetch = cache(connection.fetch)
+        relation = relate(outline_of_member(info, fetch), Outline(RecordEnd(seq, 0, checksum)))
+        if relation not in (Relation.SAME, Relation.AHEAD):
+            raise _why_nothing(DIFFERS if relation is Relation.DIVERGED else fetch(seq, checksum).why, seq, info)
 
     def claim_after(self, term: int) -> Claim | None:
         """Return the committed claim of the current term, if that is later than `term` and can be claimed now."""
@@ -177,7 +180,7 @@ class Upstream:
         def read(connection: ClientPortTransport) -> dict[int, int]:
             if self._info_after_read(connection).cluster_version < ARCHIVE_CLAIMS:
                 return {}
-            return read_claims(connection)
+            return connection.claims(TIMEOUT_S)
 
         return self._ask(read)
 
@@ -196,7 +199,7 @@ class Upstream:
             if not self._last_info.leader:
                 raise Failure("it has no leader") from None
             raise
-        self._confirmed = connection
+        self._confirmed.add(connection)
         return self._info(connection)
 
     def newest_checkpoint(self, after_seq: int = -1) -> Download | None:
@@ -296,11 +299,6 @@ class Upstream:
     def _learn(self, roster: Roster) -> None:
         self._connector.routes.learn(roster)
         self._fetcher.set_members([*map(parse_address, roster.addresses.values())])
-
-
-def read_claims(connection: ClientPortTransport) -> dict[int, int]:
-    """Return the claims that one member has applied. No term is 0, so this logs nothing."""
-    return parse_claims(connection.execute(command("BACKUP", "CLAIM", 0, 0), TIMEOUT_S))
 
 
 def _for_operator(error: Failure) -> Failure:

@@ -15,6 +15,7 @@ from kvnode.admin.fetching.fetcher import CONNECT_S, SILENCE_S
 from kvnode.config.members import Address
 from kvnode.node.protocol.checkpoints import CheckpointPiece
 from kvnode.node.protocol.repair import Fetched
+from kvnode.store.setting_names import parse_claims
 
 T = TypeVar("T")
 
@@ -45,6 +46,10 @@ class ClientPortTransport:
     def fetch_checkpoint(self, seq: int, offset: int) -> CheckpointPiece:
         records, why, leads, seq, size = self.execute(command("BACKUP", "CHECKPOINT", seq, offset))
         return CheckpointPiece(0, records, why.decode(), bool(leads), seq, size)
+
+    def claims(self, timeout: float = SILENCE_S) -> dict[int, int]:
+        """Return the archivers' claims that the member has applied. No term is 0, so this logs nothing."""
+        return parse_claims(self.execute(command("BACKUP", "CLAIM", 0, 0), timeout))
 
     def execute(self, request: Request[T], timeout: float = SILENCE_S) -> T:
         try:

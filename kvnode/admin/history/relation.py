@@ -19,6 +19,9 @@ If the log is compacted and neither terms nor claims contradict, the relation is
 
 Safety: The members of one cluster may differ in their uncommitted records. DIVERGED therefore shows a clone only if the
 caller has ended both outlines at records that it knows to be committed.
+
+Two signs lie outside the logs: the origins in the metadata of restored directories (conflicts.py), and the times of the
+objects in an archive's gap (archive/histories.py).
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ from kvclient.cluster.node_info import NodeInfo
 from kvnode.admin.history.archive.folder import Folder
 from kvnode.admin.history.archive.names import Base, Run
 from kvnode.admin.history.history import History, end_of, identity_of, settings_in, split_preamble
-from kvnode.log.mark import RecordEnd
+from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import SEQ_MAX
 from kvnode.node.disk_ops import DIFFERS
 from kvnode.node.protocol.repair import Fetched
@@ -75,9 +78,16 @@ class Outline:
         return [*self.earlier, self.end]
 
     def has(self, position: RecordEnd) -> bool | None:
-        """Return whether the history has this record, and so all before it, or None if that cannot be told."""
+        """Return whether the history has this record, and so all before it, or None if that cannot be told.
+
+        Its log answers for the uncommitted records after `end` too."""
         known = next((each for each in self.positions if each.seq == position.seq), None)
         return self.in_log(position) if known is None else known.checksum == position.checksum
+
+    def until(self, seq: int) -> Outline:
+        """Return the part that ends at the last known position by `seq`."""
+        *earlier, end = [each for each in self.positions if each.seq <= seq] or [BEGINNING]
+        return self if end == self.end else Outline(end, self.cluster_id, self.identity, earlier)
 
 
 # Comparing
@@ -91,7 +101,7 @@ def relate(a: Outline, b: Outline) -> Relation:
     is_continued = long.has(short.end)
     if is_continued:
         return Relation.SAME if a.end.seq == b.end.seq else Relation.AHEAD if a is long else Relation.BEHIND
-    if is_continued is False or _differ_earlier(short, long) or _terms_fall(a, b) or _lacks_claim(short, long):
+    if is_continued is False or _terms_fall(a, b) or _lacks_claim(short, long):
         return Relation.DIVERGED
     return Relation.UNKNOWN  # Safety: A later state proves no ancestry, whatever its seq and its term.
 
@@ -100,12 +110,6 @@ def may_be_one_cluster(a: Outline, b: Outline) -> bool:
     """Compare the ids and the identities. Members that have all lost their disks found a cluster with the same id."""
     pairs = (a.cluster_id, b.cluster_id), (a.identity, b.identity)
     return all(one == other for one, other in pairs if one and other)
-
-
-def _differ_earlier(short: Outline, long: Outline) -> bool:
-    """Look in the shorter history for the last known position of the longer one that it may have."""
-    position = next((each for each in reversed(long.earlier) if each.seq <= short.end.seq), None)
-    return position is not None and short.has(position) is False
 
 
 def _terms_fall(a: Outline, b: Outline) -> bool:
@@ -176,7 +180,7 @@ def outline_of_member(node: NodeInfo, fetch: Callable[[int, int], Fetched]) -> O
     """Outline what a running member has applied. `fetch` is that of a Transport, and its errors are passed on.
 
     Safety: That is the cluster's history only if the member has answered a linearizable read before `node`."""
-    end = RecordEnd(node.applied_seq, 0, int(node.log_checksum, 16)) if node.log_checksum else RecordEnd()
+    end = RecordEnd(node.applied_seq, 0, int(node.log_checksum, 16)) if node.log_checksum else BEGINNING
     return Outline(end, node.cluster_id, node.cluster_identity, in_log=partial(member_has, fetch))
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -12,16 +12,15 @@ from kvclient.cluster.node_info import NodeInfo
 from kvclient.cluster.view import ClusterView
 from kvclient.identity import IDENTITY_VARIABLE
 from kvclient.nodes import clean
-from kvnode.admin.archive.guard import check_claims
-from kvnode.admin.archive.upstream import ContradictedError, Upstream
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.survey import survey
 from kvnode.admin.errors import Failure, NoAnswer
 from kvnode.admin.history.archive.folder import Folder
 from kvnode.admin.history.archive.histories import Histories
 from kvnode.admin.history.archive.reader import ArchiveReader
+from kvnode.admin.history.relation import Outline, Relation, foreign_claim, relate
 from kvnode.admin.installation.lineage import Installation
-from kvnode.admin.restore.newer_writes import Differs, records_after
+from kvnode.admin.restore.member_log import MemberLog
 from kvnode.admin.restore.own_archive import VARIABLE, OwnArchive
 from kvnode.config.members import ConfigError
 from kvnode.log.damage import FAILURE, WARNING
@@ -43,9 +42,8 @@ def with_confirmation(
     view = survey(connector := connector.pinned_to(""), addresses, TIMEOUT_S)
     is_own = view.leader and view.identity == report["cluster_identity"] and archive.history is None
     if is_own and (last := archive.catalog.last_object()):
-        try:
-            _is_confirmed(archive.folder, archive.folder.read_end(last)[0], view, connector)
-        except Differs:
+        end, _ = archive.folder.read_end(last)
+        if _leader_to_archive(archive.folder, end, view, connector) is Relation.DIVERGED:
             report = _with_problem(report, FAILURE, f"the archive {_FOREIGN}")
     return report, view.leader
 
@@ -102,26 +100,25 @@ def _check_folder(archive: OwnArchive, view: ClusterView, connector: Connector) 
             f"{folder.location} restores only seq {end.seq}, although an archiver has reported seq {reported_seq}. "
             "Check the archiver's location, and run `kvnode verify`."
         ]
-    try:
-        if _is_confirmed(folder, end, view, connector) or end.seq == reported_seq:
-            return []
-    except Differs:
+    relation = _leader_to_archive(folder, end, view, connector)
+    if relation is Relation.DIVERGED:
         return [f"{folder.location} {_FOREIGN}."]
+    if relation is not Relation.UNKNOWN or end.seq == reported_seq:
+        return []
     return [f"The leader cannot confirm seq {end.seq} of {folder.location}. This check needs +backup."]
 
 
-def _is_confirmed(folder: Folder, end: RecordEnd, view: ClusterView, connector: Connector) -> bool:
-    """Return False if the leader has compacted that record, or does not show it to this user. Raises Differs."""
+def _leader_to_archive(folder: Folder, end: RecordEnd, view: ClusterView, connector: Connector) -> Relation:
+    """Return what the leader's history is to a folder that ends at `end`."""
     address = next(each.address for each in view.up if each.info is view.main)
-    leader = connector.info(address, "raft", TIMEOUT_S)  # The archive may have grown since the view was taken.
-    if end.seq > leader.last_seq:
-        raise Differs
-    if next(records_after(connector, address, leader, end), None) is not None or end.seq == leader.applied_seq:
-        return True
-    with suppress(Failure), closing(Upstream(connector.pinned_to(view.identity), [address])) as upstream:
-        upstream.identity()
-        try:
-            check_claims(folder, upstream)
-        except ContradictedError:
-            raise Differs from None
-    return False
+    # The archive may have grown since the view was taken.
+    leader = MemberLog(connector, address, connector.info(address, "raft", TIMEOUT_S))
+    if end.seq > leader.node.last_seq:  # A leader has every committed record.
+        return Relation.DIVERGED
+    if (relation := relate(leader.outline(), Outline(end))) is Relation.UNKNOWN:
+        with suppress(Failure):
+            stored = folder.claims()  # A claim is committed before it is stored, so the leader is asked afterwards.
+            own = leader.claims(is_linearizable=True) if stored else None
+            if own is not None and foreign_claim(stored, own):
+                return Relation.DIVERGED
+    return relation

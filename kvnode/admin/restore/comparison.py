@@ -21,10 +21,12 @@ from kvnode.admin.history.archive.stores.patient import PatientStore
 from kvnode.admin.history.build import Summary
 from kvnode.admin.history.history import History, identity_of
 from kvnode.admin.history.places import Archive, DataDirectory, Place
+from kvnode.admin.history.relation import Outline, claims_of
 from kvnode.admin.installation.lineage import Lineage
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore import newer_writes
-from kvnode.admin.restore.newer_writes import NewerWrites, Restored
+from kvnode.admin.restore.member_log import MemberLog
+from kvnode.admin.restore.newer_writes import NewerWrites
 from kvnode.admin.restore.own_archive import VARIABLE, OwnArchive
 from kvnode.admin.restore.restore import Plan
 from kvnode.admin.restore.restore_file import NewCluster
@@ -83,54 +85,46 @@ class Comparison:
             self.unchecked.append(f"the archive may have newer writes; to compare it, set {VARIABLE} to its location")
         if self.archive and self.archive.overridden:
             self.unchecked.append(f"{self.archive.overridden} names another archive than this shell; source it again")
-        restored = self._restored(plan.source, state.end, state.time_ms)
-        return [writes for writes, _ in self._findings(plan, restored) if writes]
+        return [writes for writes, _ in self._findings(plan, state.end, state.time_ms) if writes]
 
     def newer_places(self, plan: Plan) -> list[Place]:
         """Return the places that continue the source. Raises Failure."""
-        source = plan.source
-        findings = self._findings(plan, self._restored(source, source.end, source.end_ms))
+        findings = self._findings(plan, plan.source.end, plan.source.end_ms)
         return [place() for writes, place in findings if writes and writes.continues_source]
-
-    def _restored(self, source: History, end: RecordEnd, time_ms: int) -> Restored:
-        return Restored(source.cluster_id, identity_of(source), end, cache(partial(self._claims_of, source)), time_ms)
 
     def _claims_of(self, source: History) -> dict[int, int]:
         """A download may end before the entry with its last term's claim, which an undisputed folder has too."""
-        claims = newer_writes.claims_of(source)
+        claims = claims_of(source)
         if isinstance(source.path, str) and split_history(source.path)[1] is None:
             with suppress(Failure):
                 folder = Folder(open_store(source.path, os.environ), "", self.reporter.note, self.connector.system)
                 return {claim.term: claim.checksum for claim in folder.claims()} | claims
         return claims
 
-    def _findings(self, plan: Plan, restored: Restored) -> Iterator[_Finding]:
+    def _findings(self, plan: Plan, end: RecordEnd, time_ms: int) -> Iterator[_Finding]:
+        source = plan.source
+        restored = Outline(end, source.cluster_id, identity_of(source), claims=cache(partial(self._claims_of, source)))
         for directory in self.directories:
             writes = newer_writes.in_directory(directory, restored, self.lineage.identities)
             yield writes, partial(DataDirectory, directory, self.reporter)
         yield from self._on_members(plan, restored)
         try:
-            yield from self._in_archive(plan, restored)
+            yield from self._in_archive(plan, restored, time_ms)
         except Failure as error:
             self.unchecked.append(f"the archive may have newer writes, but cannot be compared: {error}")
 
-    def _on_members(self, plan: Plan, restored: Restored) -> Iterator[_Finding]:
+    def _on_members(self, plan: Plan, restored: Outline) -> Iterator[_Finding]:
         """Of each running cluster, only the node with the most newer writes is named."""
         best: dict[str, tuple[NewerWrites, str]] = {}
         for address, node in sorted(self.answers.items(), key=lambda item: not item[1].claims_to_lead):
-            if restored.is_of(node.cluster_id, node.cluster_identity):
-                writes = newer_writes.on_member(self.connector, address, node, plan.source, restored, plan.commit_seq)
-            else:
-                since_seq = newer_writes.shared_seq(restored, node.origin, self.lineage.identities)
-                if since_seq and newer_writes.contradicts_origin(plan.source, node.origin):
-                    since_seq = 0
-                writes = newer_writes.between(f"member {node.node}", since_seq, node.durable_seq)
+            member = MemberLog(self.connector, address, node)
+            writes = newer_writes.on_member(member, plan.source, restored, plan.commit_seq, self.lineage.identities)
             if writes and (node.cluster_id not in best or writes.last_seq > best[node.cluster_id][0].last_seq):
                 best[node.cluster_id] = writes, address
         for writes, address in best.values():
             yield writes, partial(fetch_log, self.connector, address, self.work / writes.where, self.reporter)
 
-    def _in_archive(self, plan: Plan, restored: Restored) -> Iterator[_Finding]:
+    def _in_archive(self, plan: Plan, restored: Outline, time_ms: int) -> Iterator[_Finding]:
         if (archive := self.archive or _archive_of(plan.source)) is None:
             return
         store, own = archive.open(), restored.identity
@@ -145,7 +139,7 @@ class Comparison:
             reader, writes = ArchiveReader(folder, self.work, self.reporter), None
             if identity == own:
                 writes = newer_writes.in_archive(reader, restored, plan.commit_seq)
-            elif (spans := reader.catalog.spans()) and spans[-1].last_ms > restored.time_ms:
+            elif (spans := reader.catalog.spans()) and spans[-1].last_ms > time_ms:
                 writes = newer_writes.between(f"the archive {reader}", 0, spans[-1].last_seq)
             yield writes, partial(Archive, reader, self.reporter)
 

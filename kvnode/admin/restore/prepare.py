@@ -6,14 +6,13 @@ import secrets
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import chain
-from math import log2
 from pathlib import Path
 
 from kvnode.admin.errors import Refusal
 from kvnode.admin.history.build import Summary, write_initial_checkpoint
-from kvnode.admin.history.history import History, end_of, identity_of
+from kvnode.admin.history.history import identity_of
 from kvnode.admin.history.point import NEWEST
+from kvnode.admin.history.relation import samples_of
 from kvnode.admin.installation.lineage import Lineage
 from kvnode.admin.restore.bootstrap import origin_of
 from kvnode.admin.restore.comparison import Comparison
@@ -23,7 +22,6 @@ from kvnode.admin.restore.restore_file import NewCluster, read_header, write_res
 from kvnode.config.members import Member, generate_name
 from kvnode.log.files import REAL
 from kvnode.log.identity import cluster_id
-from kvnode.log.mark import RecordEnd
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +62,7 @@ def prepare(
         continues=source.cluster_id if request.is_quorum_lost and state.end.seq == source.end.seq else "",
         source_id=source.cluster_id,
         source_identity=identity_of(source),
-        samples=_samples_of(source, state.end),
+        samples=[[each.seq, each.term, each.checksum] for each in samples_of(source, state.end)],
     )
     last = None if request.again else _same_restore(new, path, lineage)
     newer = (comparison.without(last) if last else comparison).newer_writes(plan, state)
@@ -72,17 +70,6 @@ def prepare(
     if last is None:
         write_restore_file(path, new, state.path)
     return made
-
-
-def _samples_of(source: History, last: RecordEnd) -> list[list[int]]:
-    """Take the first record of the last term, and up to 32 each time that the distance to `last` halves."""
-    found: dict[tuple[bool, int], list[int]] = {}
-    for end in chain([source.begin], map(end_of, source.records())):
-        if end.seq >= last.seq:
-            break
-        step = int(32 * log2(last.seq - end.seq))
-        found.setdefault((end.term == last.term, step), [end.seq, end.term, end.checksum])
-    return [*found.values()]
 
 
 def _plan(request: RestoreRequest, comparison: Comparison) -> Plan:

@@ -20,8 +20,9 @@ from typing import IO
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Refusal
 from kvnode.admin.history.data_dir import NoStateError, scan_directory
+from kvnode.admin.history.relation import Outline, claims_of
 from kvnode.admin.restore.bootstrap import create_member
-from kvnode.admin.restore.newer_writes import Restored, claims_of, in_directory
+from kvnode.admin.restore.newer_writes import in_directory
 from kvnode.admin.restore.restore_file import NewCluster, unpack
 from kvnode.log.directory import LOCK, is_ignored_file, lock, owners, read_identity, replacement_of
 from kvnode.log.errors import LockedError, LogError
@@ -81,12 +82,12 @@ def _former_identities(*directories: Path) -> tuple[str, ...]:
 
 def _left_out(kept: Path, place: Path, new: NewCluster) -> str:
     """The old cluster may have served since the restore was prepared, or this member did not answer then."""
-    restored = Restored(
+    restored = Outline(
+        restored_end(new.origin),
         new.source_id,
         new.source_identity,
-        restored_end(new.origin),
-        lambda: claims_of(scan_directory(REAL, place)),
-        samples=[RecordEnd(*each) for each in new.samples],
+        earlier=[RecordEnd(*each) for each in new.samples],
+        claims=lambda: claims_of(scan_directory(REAL, place)),
     )
     writes = in_directory(kept, restored, new.replaces) if new.source_id else None
     if writes is None:

@@ -14,8 +14,8 @@ from random import Random
 from threading import Event
 from typing import Any
 
+from kvnode.admin.archive.writing import WritableFolder
 from kvnode.admin.history.archive.contents import Batch
-from kvnode.admin.history.archive.folder import Folder
 from kvnode.admin.history.archive.histories import location_of
 from kvnode.admin.history.archive.stores.directory import DirectoryStore
 from kvnode.log.record import encode
@@ -119,7 +119,7 @@ class Backups:
     def _add_run_of_clone(self) -> str:
         """Add a clone's run, which the tools must notice. Return the location of the cluster's history."""
         cluster, store = self._cluster, DirectoryStore(Path(self._location))
-        folder = Folder(store, store.folders()[0], print)
+        folder = WritableFolder(store, store.folders()[0], print)
         last, batch = folder.catalog().log[-1], Batch()
         end, time_ms = folder.read_end(last)
         batch.add(encode(end.checksum, end.seq + 1, end.term, time_ms, end.seq, [("SET", b"clone", b"1")]).raw)

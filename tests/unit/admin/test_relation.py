@@ -88,8 +88,8 @@ def test_samples_stand_in_for_a_source():
     whole = source("1a 1b 1c 1d")
     sampled = Outline(whole.end, earlier=samples_of(whole, whole.end)[::2])
     check(sampled, outline_of(source("1a 1b")), "AHEAD")
-    check(sampled, outline_of(source("1a 1x 1c")), "DIVERGED")
-    check(sampled, outline_of(source("1a 1b 1x")), "UNKNOWN")
+    check(sampled.until(3), outline_of(source("1a 1x 1c")), "DIVERGED")
+    check(sampled.until(3), outline_of(source("1a 1b 2x")), "BEHIND")
 
 
 def test_a_claim_that_was_forgotten_is_not_foreign():

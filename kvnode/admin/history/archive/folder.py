@@ -1,4 +1,4 @@
-"""Reads and writes the objects of one cluster in a store. Everything that it returns has been verified."""
+"""Lists and reads the objects of one cluster in a store. Everything that it returns has been verified."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from functools import lru_cache, partial
-from itertools import chain, islice, takewhile
+from itertools import chain, takewhile
 
 from kvnode.admin.errors import Failure
 from kvnode.admin.history.archive import catalog
@@ -28,7 +28,7 @@ from kvnode.admin.history.archive.names import (
     SkipMarker,
     leading_seq,
 )
-from kvnode.admin.history.archive.stores.store import Store, StoreFailure, StoreRefusal
+from kvnode.admin.history.archive.stores.store import Store
 from kvnode.admin.system import REAL_SYSTEM, System
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
@@ -36,14 +36,8 @@ from kvnode.log.record import BadRecord
 IDENTITY = re.compile("[0-9a-f]{32}")
 READS_MAX = 16
 """The small runs that are downloaded at the same time."""
-DELETIONS_MAX = 1000
-"""The objects that are deleted with one request."""
 CHECKSUMS_MAX = 1024
 """The downloaded checksums that are remembered, because an archiver compares the same objects in each round."""
-
-
-class DeletionRefusedError(StoreFailure):
-    """The store protects an object, as with Object Lock, or the archiver may not delete. Uploads still work."""
 
 
 class UnusableError(Failure):
@@ -212,38 +206,6 @@ class Folder:
             self.corrupt[name] = reason
             self.warn(text)
         return UnusableError(text)
-
-    # Writing
-
-    def create(self, name: str, data: bytes) -> None:
-        """Store an object, unless another archiver or an upload that timed out has done so."""
-        path = self._prefix + name
-        if not self._store.create(path, data) and (found := self._store.read(path)) != data:
-            if found is not None:
-                self.warn(f"{self.location}/{name} differs from the cluster's copy, so it is uploaded again")
-            self.delete([name])
-            self._store.create(path, data)
-        self.corrupt.pop(name, None)
-
-    def create_base(self, pieces: Iterable[bytes], size: int, digest: str) -> Header:
-        """Store a checkpoint. Raises BadRecord. Safety: A corrupt one never gets its last part."""
-        frames, part_bytes = checkpoint_frames(pieces, digest), catalog.OBJECT_BYTES
-        header = checkpoint_header(first := next(frames))
-        part = bytearray(first)
-        for name in Base(header.end.seq, header.time_ms, digest, -(-size // part_bytes)).names():
-            while len(part) < part_bytes and (data := next(frames, b"")):
-                part += data
-            self.create(name, bytes(memoryview(part)[:part_bytes]))
-            del part[:part_bytes]
-        return header
-
-    def delete(self, names: Iterable[str]) -> None:
-        paths = (self._prefix + name for name in names)
-        while some := list(islice(paths, DELETIONS_MAX)):
-            try:
-                self._store.delete(some)
-            except StoreRefusal as refusal:
-                raise DeletionRefusedError(str(refusal)) from None
 
 
 def _settled(attempt: Callable[[], Catalog], *, needs_base: bool = True) -> Catalog:

@@ -11,13 +11,15 @@ import re
 from array import array
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import islice
 
 from kvnode.admin.errors import Refusal
 from kvnode.admin.history.archive.catalog import Catalog
 from kvnode.admin.history.archive.folder import Folder, UnusableError
 from kvnode.admin.history.archive.names import Base, Point, Run
+from kvnode.admin.history.relation import Relation, outline_of_object, relate
+from kvnode.log.mark import RecordEnd
 
 OVERLAPS_MAX = 16
 """How many of the newest overlaps are compared, except by `kvnode verify`. Each needs a download."""
@@ -39,6 +41,7 @@ class Histories:
 
     def __init__(self, folder: Folder, found: Catalog) -> None:
         self._folder, self._found = folder, found
+        self._outline = partial(outline_of_object, folder)
         self._gap_ends = {marker.last_seq for marker in found.skip_markers}
 
     # Detecting
@@ -47,9 +50,9 @@ class Histories:
         """Release 0.5.0 recorded no conflicts, so the objects are compared too."""
         if self._found.conflicts or self._has_late_run_in_gap():
             return True
-        for seq, one, other in islice(self._overlaps(), overlaps_max):
+        for one, other in islice(self._overlaps(), overlaps_max):
             with suppress(UnusableError):
-                if self._folder.checksum_at(one, seq) != self._folder.checksum_at(other, seq):
+                if relate(self._outline(one), self._outline(other)) is Relation.DIVERGED:
                     return True
         return False
 
@@ -62,11 +65,11 @@ class Histories:
                 return True
         return False
 
-    def _overlaps(self) -> Iterator[tuple[int, Run | Base, Run | Base]]:
+    def _overlaps(self) -> Iterator[tuple[Run | Base, Run | Base]]:
         """Yield each loose end with every other object that has its seq, the newest first."""
         for seq, one in reversed(self._loose_ends()):
             others: list[Run | Base] = [*self._runs_with(seq), *self._bases_at(seq)]
-            yield from ((seq, one, other) for other in others if other != one)
+            yield from ((one, other) for other in others if other != one)
 
     def _loose_ends(self) -> list[tuple[int, Run | Base]]:
         """Return the objects at which a history may end, with their last seqs, in that order.
@@ -151,7 +154,7 @@ class Histories:
 
     def _has(self, stored: Run | Base, point: Point) -> bool:
         with suppress(UnusableError):
-            return self._folder.checksum_at(stored, point.seq) == point.checksum
+            return self._outline(stored).has(RecordEnd(point.seq, 0, point.checksum)) is True
         return False
 
 

@@ -101,8 +101,7 @@ class Conflict:
         return f"{CONFLICTS}/{self.shared.seq:020}-{self.shared.checksum:08x}.v1.conflict"
 
 
-@dataclass(frozen=True, slots=True)
-class Claim:
+class Claim(NamedTuple):
     """An empty object, which says that the cluster with this claim in its log has used the folder in that term."""
 
     term: int

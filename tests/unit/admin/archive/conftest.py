@@ -12,7 +12,7 @@ import pytest
 from kvnode.admin.archive.archiver import Archiver
 from kvnode.admin.archive.pruning import merge, prune
 from kvnode.admin.archive.upstream import Upstream
-from kvnode.admin.history.archive.folder import Folder
+from kvnode.admin.archive.writing import WritableFolder
 from kvnode.admin.history.archive.stores.directory import DirectoryStore
 from kvnode.cli.progress import REPORTER
 from tests.support.cli.running import NEW, output_of
@@ -135,7 +135,7 @@ class Site(VirtualTools):
             signal.signal(signal.SIGTERM, handler)
 
     def folder(self):
-        return Folder(self.store, self.identity, REPORTER.note, self)
+        return WritableFolder(self.store, self.identity, REPORTER.note, self)
 
     def prune(self, keep_ms, now_ms):
         prune(folder := self.folder(), folder.newest(), keep_ms, now_ms)

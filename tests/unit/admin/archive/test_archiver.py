@@ -1,8 +1,10 @@
 """Tests what `kvnode archive` uploads, through faults of the cluster and of the store."""
 
+import gc
 import re
 import shutil
 from pathlib import Path
+from weakref import WeakSet
 
 import pytest
 
@@ -210,6 +212,24 @@ def test_a_checkpoint_is_uploaded_only_when_the_log_outweighs_the_last_one(site)
     site.checkpoint()
     site.archive()
     assert len(site.files(".checkpoint")) == 2
+
+
+@pytest.mark.parametrize("leave", [Upstream.close, Upstream.skip_member])
+def test_a_closed_connection_is_not_kept(site, monkeypatch, leave):
+    opened, open_link = WeakSet(), site.client_link
+
+    def client_link(*arguments):
+        opened.add(link := open_link(*arguments))
+        return link
+
+    upstream = Upstream(site.connector(), ["host:3000"])
+    upstream.identity()
+    monkeypatch.setattr(site, "client_link", client_link)
+    upstream.acknowledged_seq()
+    assert opened
+    leave(upstream)
+    gc.collect()
+    assert not opened
 
 
 def test_a_checkpoint_is_not_uploaded_before_the_log_that_it_covers(site):

@@ -7,10 +7,10 @@ from unittest.mock import patch
 import pytest
 
 from kvnode.admin.archive.upstream import Upstream
-from kvnode.admin.history.archive.folder import Folder
+from kvnode.admin.archive.writing import WritableFolder
+from kvnode.admin.history import relation
 from kvnode.admin.restore.own_archive import VARIABLE
 from kvnode.node.commands import archive_claims
-from kvnode.store import setting_names
 from kvnode.store.setting_names import parse_claims
 from tests.support.cli.running import output_of
 
@@ -99,7 +99,7 @@ def test_a_folder_without_claims_is_continued(site):
 
 @pytest.mark.parametrize("kind", [".claim", ".gap", ".checkpoint", ".log"])
 def test_an_archiver_that_was_killed_before_an_upload_causes_no_conflict(site, kind):
-    create = Folder.create
+    create = WritableFolder.create
 
     def create_or_die(folder, name, data):
         if name.endswith(kind):
@@ -108,13 +108,13 @@ def test_an_archiver_that_was_killed_before_an_upload_causes_no_conflict(site, k
 
     begin_term(site)
     site.compact()
-    with patch.object(Folder, "create", create_or_die), pytest.raises(KeyboardInterrupt):
+    with patch.object(WritableFolder, "create", create_or_die), pytest.raises(KeyboardInterrupt):
         site.uploader()()
     assert_skips_gap(site)
 
 
 def test_a_claim_that_the_cluster_has_forgotten_is_no_conflict(site, monkeypatch):
-    for module in archive_claims, setting_names:
+    for module in archive_claims, relation:
         monkeypatch.setattr(module, "CLAIMS_MAX", 2)
     for _ in range(2):
         begin_term(site)

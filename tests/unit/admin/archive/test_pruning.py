@@ -10,9 +10,10 @@ import pytest
 
 from kvnode.admin.archive import pruning
 from kvnode.admin.archive.pruning import MERGE_MS, merge, prune
+from kvnode.admin.archive.writing import WritableFolder
 from kvnode.admin.history.archive import catalog
 from kvnode.admin.history.archive.catalog import Catalog
-from kvnode.admin.history.archive.folder import Folder, UnusableError
+from kvnode.admin.history.archive.folder import UnusableError
 from kvnode.admin.history.archive.names import Base, Part, Run
 from kvnode.admin.history.archive.stores.store import StoreFailure
 from tests.support.cli.small_logs import flip
@@ -127,7 +128,7 @@ def test_upkeep_can_be_interrupted_before_any_operation(site, monkeypatch, event
         shutil.rmtree("archive")
         shutil.copytree("original", "archive")
         store = Interrupted(site.store, at, interrupt)
-        keep_up(Folder(store, site.identity, print, site))
+        keep_up(WritableFolder(store, site.identity, print, site))
         report = site.verify()
         assert (report["digest"], report["restorable"][-1]["first_seq"] <= base) == (site.digests[last], True)
         keep_up(site.folder())
