@@ -11,9 +11,9 @@ from dataclasses import replace
 
 import pytest
 
+from kvnode.admin.history.bootstrap import create_member
 from kvnode.admin.history.build import Summary, write_initial_checkpoint
 from kvnode.admin.history.data_dir import scan_directory
-from kvnode.admin.restore.bootstrap import create_member
 from kvnode.log.errors import LogError
 from kvnode.log.identity import Identity, cluster_id
 from kvnode.log.record import SEQ_MAX

@@ -11,14 +11,14 @@ from pathlib import Path
 
 from kvnode.admin.branch.folder import CONFIG, DATA, PASSWORD, SPACE_ADVICE, building_in, config_text
 from kvnode.admin.branch.rewriting import Counts, rewrite
-from kvnode.admin.branch.snapshot import RunningCluster, Snapshot, snapshot_of_cluster, snapshot_of_place
+from kvnode.admin.branch.snapshot import Production, Snapshot, snapshot_of_cluster, snapshot_of_place
 from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.history.bootstrap import create_member
 from kvnode.admin.history.build import Summary, state_to_write, write_first_state
 from kvnode.admin.history.places import LocalPlace, open_place
 from kvnode.admin.history.point import NEWEST, Point
 from kvnode.admin.installation.secret_files import write_files
 from kvnode.admin.reporter import Reporter
-from kvnode.admin.restore.bootstrap import create_member
 from kvnode.admin.system import System
 from kvnode.config import single_node
 from kvnode.log.backup_format import refuse_imports
@@ -32,7 +32,7 @@ from kvnode.log.record import BadRecord, Record
 class BranchRequest:
     """The options of `kvnode branch`. A `source` that is a string names an archive, a backup or a data directory."""
 
-    source: str | RunningCluster
+    source: str | Production
     folder: Path
     point: Point = NEWEST
     shifts_expiry: bool = False
@@ -58,7 +58,7 @@ def build_branch(request: BranchRequest, system: System, reporter: Reporter) -> 
     """Raises Refusal or Failure, after deleting what it has written."""
     source, point, started_ms = request.source, request.point, system.wall_ms()
     with _explained(request.folder), building_in(request.folder, source if isinstance(source, str) else None) as work:
-        if isinstance(source, RunningCluster):
+        if isinstance(source, Production):
             return _write(request, snapshot_of_cluster(source, point, work / "log", reporter), work, system, reporter)
         with open_place(source, reporter, system) as place:
             if isinstance(place, LocalPlace) and place.path.is_file():
@@ -72,8 +72,8 @@ def _write(request: BranchRequest, snapshot: Snapshot, work: Path, system: Syste
     name, identity = f"branch-{secrets.token_hex(16)}", secrets.token_hex(16)
     ids, data, counts = (single_node.ID,), work / DATA, Counts()
     member = Identity(cluster_id(ids, name), single_node.ID, ids, may_vote=False, cluster_identity=identity)
-    with reporter.progress("building the branch", snapshot.source.size) as progress:
-        state = state_to_write(REAL, snapshot.source, work / "state", snapshot.seq, progress.add)
+    with reporter.progress("building the branch", snapshot.history.size) as progress:
+        state = state_to_write(REAL, snapshot.history, work / "state", snapshot.history.until_seq, progress.add)
         now_ms = system.wall_ms()
         shift_ms = max(0, now_ms - (snapshot.time_ms or state.time_ms)) if request.shifts_expiry else 0
         entries = rewrite(state.entries(), shift_ms, now_ms, counts)

@@ -19,10 +19,10 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from kvnode.admin.backup.create import staging_directory
 from kvnode.admin.errors import Refusal
 from kvnode.admin.history.archive.histories import split_history
 from kvnode.admin.paths import path_of
+from kvnode.admin.staging import staging_directory
 from kvnode.log import hard_state, identity
 from kvnode.log.directory import is_ignored_file
 from kvnode.log.files import REAL, make_directories

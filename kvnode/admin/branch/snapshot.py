@@ -10,7 +10,6 @@ from pathlib import Path
 from kvclient import KVError
 from kvclient.cluster.view import ClusterView
 from kvclient.requests import command
-from kvnode.admin.backup.create import fetch_log
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.survey import members_of, pinned_to_view, survey
 from kvnode.admin.errors import Denied, Refusal
@@ -18,34 +17,31 @@ from kvnode.admin.formatting import moment
 from kvnode.admin.history.choose_node import REQUEST_TIMEOUT_S
 from kvnode.admin.history.data_dir import NoStateError
 from kvnode.admin.history.history import History
-from kvnode.admin.history.places import BackupFile, Place
+from kvnode.admin.history.places import Place, RunningCluster
 from kvnode.admin.history.point import NEWEST, Point
 from kvnode.admin.reporter import Reporter
-from kvnode.config.members import Member, parse_address
-
-CLUSTER_LOG = "the cluster's log"
+from kvnode.config.members import Member
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """The state of `source` after the entry `seq`. `name` stands for the source in messages."""
+    """The state of `history` at its `until_seq`. `name` stands for its place in messages."""
 
     name: str
-    source: History
-    seq: int
+    history: History
     time_ms: int | None
-    """The requested time, if the source shows that this was still the state then."""
+    """The requested time, if the place shows that this was still the state then."""
 
 
 @dataclass(frozen=True, slots=True)
-class RunningCluster:
-    """A cluster of which at least one member answers."""
+class Production:
+    """The running cluster, of which at least one member answers."""
 
     connector: Connector
     view: ClusterView
 
     @classmethod
-    def find(cls, connector: Connector, addresses: Sequence[str]) -> RunningCluster:
+    def find(cls, connector: Connector, addresses: Sequence[str]) -> Production:
         view = survey(connector, addresses, REQUEST_TIMEOUT_S)
         connector = pinned_to_view(connector, view)
         if not view.up:
@@ -75,28 +71,18 @@ def snapshot_of_place(place: Place, point: Point, now_ms: int, reporter: Reporte
     if time_ms is not None and time_ms > source.end_ms and source.until_seq == source.end.seq:
         reporter.warn(f"{place} ends at {moment(source.end_ms)}, so it lacks any writes up to {moment(time_ms)}")
         time_ms = None
-    return Snapshot(str(place), source, source.until_seq, time_ms)
+    return Snapshot(str(place), source, time_ms)
 
 
-def snapshot_of_cluster(cluster: RunningCluster, point: Point, file: Path, reporter: Reporter) -> Snapshot:
-    """Save the log as `file`. Without a quorum, it comes from the member that knows of the most commits."""
+def snapshot_of_cluster(cluster: Production, point: Point, file: Path, reporter: Reporter) -> Snapshot:
+    """Read a point of the running cluster, whose log is saved as `file`."""
     now_ms = cluster.now_ms()
     point = _without_age(point, now_ms)
-    is_newest = point == NEWEST
-    answers = [each for each in cluster.view.answers if each.is_up]
-    answers.sort(key=lambda each: (bool(each.info.leader), each.info.commit_seq, each.info.durable_seq), reverse=True)
-    addresses = [parse_address(each.address) for each in answers]
-    is_committed = fetch_log(cluster.connector, addresses, file, reporter, from_oldest=not is_newest)
+    place = RunningCluster(cluster.connector, cluster.view, file, reporter)
     try:
-        source = BackupFile(file, reporter).read_exactly(point)
-    except (NoStateError, Refusal) as error:
-        advice = " For an earlier moment, give an archive or a backup" if isinstance(error, NoStateError) else ""
-        raise Refusal(str(error).replace(str(file), CLUSTER_LOG) + advice) from None
-    if not is_committed and source.until_seq >= answers[0].info.commit_seq:
-        reporter.warn(
-            "no quorum has confirmed this log, so the branch may lack acknowledged writes, or have unacknowledged ones"
-        )
-    return Snapshot(CLUSTER_LOG, source, source.until_seq, now_ms if is_newest else point.time_ms)
+        return Snapshot(str(place), place.read_exactly(point), now_ms if point == NEWEST else point.time_ms)
+    except NoStateError as error:
+        raise Refusal(f"{error} For an earlier moment, give an archive or a backup") from None
 
 
 def _without_age(point: Point, now_ms: int) -> Point:

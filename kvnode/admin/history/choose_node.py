@@ -45,6 +45,8 @@ class BackupPlan:
 
     fetcher: LogFetcher[Transport]
     """It starts at the chosen node, and has the other members that may stand in for it."""
+    node_id: str
+    connector: Connector
     uses_client_port: bool
     cluster_id: str
     target: RecordEnd
@@ -53,10 +55,23 @@ class BackupPlan:
     restorable_seq: int
 
 
+def choose_among(connector: Connector, addresses: Sequence[Address], reporter: Reporter) -> BackupPlan:
+    """Choose the node through the first of `addresses` that can provide a backup. Raises Refusal."""
+    problems = []
+    for address in addresses:
+        try:
+            return choose_node(connector, address, addresses, reporter)
+        except OtherCluster:
+            raise
+        except Refusal as error:
+            problems.append(str(error))
+    raise Refusal("\nkvnode: ".join(dict.fromkeys(problems)))
+
+
 def choose_node(connector: Connector, address: Address, given: Sequence[Address], reporter: Reporter) -> BackupPlan:
     """Choose the node to back up: the one at `address`, or another member if only that one is an up-to-date voter.
 
-    The `given` addresses help to find the members if that node's list is out of date.
+    The `given` addresses are preferred in their order, and help to find the members if that node's list is out of date.
     """
     name = str(address)
     try:
@@ -127,6 +142,8 @@ def _plan_fetch(
         target = RecordEnd(info.applied_seq, info.term, int(info.log_checksum, 16))
     return BackupPlan(
         fetcher=LogFetcher(connector.system, (own, *others), connect),
+        node_id=info.node,
+        connector=connector,
         uses_client_port=bool(info.backup_allowed),
         cluster_id=cluster,
         target=target,
@@ -145,7 +162,7 @@ def _other_nodes(
 ) -> Iterator[tuple[Address, NodeInfo]]:
     """Yield the address and INFO of each other node of the cluster that is up. Raises OtherCluster."""
     own = connector.routes.address_of(asked.node, str(address))
-    seeds = dict.fromkeys([own, *asked.roster.addresses.values(), *(str(each) for each in given if each != address)])
+    seeds = dict.fromkeys([own, *(str(each) for each in given if each != address), *asked.roster.addresses.values()])
     for answer in survey(connector, seeds, REQUEST_TIMEOUT_S).answers:
         other = parse_address(answer.address)
         if answer.is_stranger:

@@ -10,15 +10,19 @@ record is written only after a later record, or the term and checksum of the exp
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from kvnode.admin.fetching.errors import (
-    FetchError,
-)
+from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.fetching.errors import FetchError, NoMemberLeft, TlsRefused
 from kvnode.admin.fetching.fetcher import LogFetcher, Transport
 from kvnode.admin.history.backup_file import BackupWriter
+from kvnode.admin.history.choose_node import CERTIFICATE, CLIENT_PORT_ADVICE, BackupPlan
 from kvnode.admin.history.history import History, end_of
+from kvnode.admin.reporter import Reporter
+from kvnode.log.checkpoint import Checkpoint
+from kvnode.log.files import REAL
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import BadRecord, Record, split, why_not_next
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
@@ -31,6 +35,41 @@ _WHY = {ENDS: "its log ends too early", DIFFERS: "its log has diverged", DAMAGED
 
 class _GoneError(Exception):
     """The download must restart because its data was deleted (no message) or is corrupt (with a message)."""
+
+
+def download(plan: BackupPlan, path: Path, reporter: Reporter, *, from_oldest: bool) -> Checkpoint | None:
+    """Write a backup with the whole retained log, or only with the log after the newest checkpoint.
+
+    Return the checkpoint that was fetched and verified, if any. Raises Failure or OSError."""
+    fd = REAL.create(path)
+    writers: list[BackupWriter] = []
+
+    def begin() -> BackupWriter:
+        REAL.truncate(fd, 0)
+        writers.append(BackupWriter(REAL, path, fd))
+        return writers[-1]
+
+    try:
+        with closing(plan.fetcher) as members, reporter.progress("fetching") as progress:
+            about = {"from_oldest": from_oldest, "has_all": plan.has_all, "is_committed": plan.is_committed}
+            fetch_backup(
+                members,
+                plan.cluster_id,
+                begin,
+                plan.target,
+                restorable_seq=plan.restorable_seq,
+                report=progress.of,
+                **about,
+            )
+        REAL.fsync(fd)
+    except FetchError as error:
+        if isinstance(error, NoMemberLeft) and error.has(TlsRefused):
+            raise Refusal(f"{error}. {plan.connector.certificate_advice(CERTIFICATE)}") from None
+        advice = "" if plan.uses_client_port else f". {CLIENT_PORT_ADVICE}"
+        raise Failure(f"backup failed: {error}{advice}") from None
+    finally:
+        REAL.close(fd)
+    return writers[-1].verified_state
 
 
 def fetch_backup(

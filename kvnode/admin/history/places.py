@@ -1,12 +1,15 @@
-"""How a tool opens a source: `open_place` turns the operator's argument into a Place, which reads any retained point.
+"""How the tools read a point in the past. A *place* keeps past data, and is what the help calls SOURCE.
 
-    The argument is                                        The place is
-    a URL, or a directory with an archive's objects        Archive
-    any other directory                                    DataDirectory
-    anything else                                          BackupFile, which refuses other files once it is read
+1. `open_place` turns the operator's argument into a Place. Without an argument, the place is the running cluster.
+2. `Place.read` turns a Point (point.py) into a History (history.py): a state, the records after it, and `until_seq`.
+   A time becomes the last seq that was logged by then (restore_point.py).
+3. `History.state_at(history.until_seq)` replays those records, for all keys or for some.
 
-A *place* is what the help calls SOURCE. Reading one gives a History: a state and the contiguous records after it. A
-running cluster is no place, so a tool first saves its log as a backup (backup/create.py), and opens that file.
+    Place           The argument is                     The history starts at
+    Archive         a URL, or a directory with objects  the last checkpoint before the point
+    DataDirectory   any other directory                 the last checkpoint before the point
+    BackupFile      anything else                       the file's checkpoint
+    RunningCluster  missing                             the oldest state that a member retains, unless the point is now
 
 `kvnode verify` and `inspect-log` must show corrupt parts too, so they go on to a place's `path` or `reader`.
 """
@@ -15,14 +18,17 @@ from __future__ import annotations
 
 import os
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
+from kvclient.cluster.node_info import NodeInfo
+from kvclient.cluster.view import Answer, ClusterView
 from kvclient.identity import IDENTITY_VARIABLE
+from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.directory_info import require_data_directory
-from kvnode.admin.errors import Refusal
+from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.history.archive.catalog import MissingRange
 from kvnode.admin.history.archive.histories import split_history
 from kvnode.admin.history.archive.names import ANY_VERSION, CHECKPOINTS, LOG
@@ -30,13 +36,16 @@ from kvnode.admin.history.archive.reader import ArchiveReader, download_director
 from kvnode.admin.history.archive.stores.opening import is_url, open_store
 from kvnode.admin.history.archive.stores.patient import PatientStore
 from kvnode.admin.history.backup_file import VerifiedBackup
+from kvnode.admin.history.choose_node import BackupPlan, choose_among
 from kvnode.admin.history.data_dir import DirectoryScan, NoStateError, scan_directory
+from kvnode.admin.history.download import download
 from kvnode.admin.history.history import History, IndexedRecords
 from kvnode.admin.history.point import NEWEST, Point
 from kvnode.admin.history.restore_point import seq_at, seq_in_archive
 from kvnode.admin.paths import path_of
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.system import System
+from kvnode.config.members import parse_address
 from kvnode.log.backup_format import is_backup
 from kvnode.log.files import REAL, read_piece
 from kvnode.log.mark import RecordEnd
@@ -177,6 +186,10 @@ class BackupFile(LocalPlace):
                 raise Refusal(f"{self} is corrupt: {bad}. Copy the file again or use another backup") from None
         return replace(self._verified.source(self.path), until_seq=self._seq_at(point))
 
+    def moved_to(self, path: Path) -> BackupFile:
+        """Return this file under its new name, without verifying it again."""
+        return BackupFile(path, self._reporter, self._verified)
+
     def _refuse_other_files(self) -> None:
         """Raise Refusal unless the file is a backup, even a corrupt one."""
         if is_backup(REAL, self.path):
@@ -257,3 +270,83 @@ class Archive(Place):
         if source.end.seq < last_seq:
             self._reporter.warn(f"{self} cannot be read after seq {source.end.seq}; repeat any later changes of users")
         return source
+
+
+class RunningCluster(Place):
+    """A cluster that answers. Reading it downloads a log to `file`, from a member that has the point.
+
+    `view` must come from a survey of all members. They compact their logs at different times, and one with a new disk
+    has no log from before it was resynced. All that can confirm a read have the same committed records, so the longest
+    of their logs has every point that any has. Without a quorum the logs may differ, and are tried from the newest."""
+
+    def __init__(self, connector: Connector, view: ClusterView, file: Path, reporter: Reporter) -> None:
+        super().__init__(reporter)
+        if not view.up:
+            raise Refusal("; ".join(f"{each.address}: {each.problem}" for each in view.answers))
+        self._connector, self._file = connector, file
+        self._members = sorted(view.up, key=lambda each: _rank(each.info, view), reverse=True)
+
+    def __str__(self) -> str:
+        return "the cluster's log"
+
+    def save(self) -> BackupFile:
+        """Download all of the retained log. Safety: It has only committed records, so this needs a quorum."""
+        plan = self._choose(self._members)
+        if not plan.is_committed:
+            raise Failure("the cluster has lost its leader; repeat the command")
+        return self._download(plan, from_oldest=True)
+
+    def read(self, point: Point = NEWEST) -> History:
+        members = self._members
+        while True:
+            plan = self._choose(members)
+            try:
+                history = self._read_from(self._download(plan, from_oldest=point != NEWEST), point)
+                break
+            except NoStateError:
+                members = [each for each in members[1:] if _first_seq(each.info) < _first_seq(members[0].info)]
+                if plan.is_committed or not members:
+                    raise
+        if not plan.is_committed and min(history.until_seq, history.end.seq) >= members[0].info.commit_seq:
+            self._reporter.warn(
+                "no quorum has confirmed this log, so the branch may lack acknowledged writes, or have unacknowledged "
+                "ones"
+            )
+        return history
+
+    def read_recent(self) -> History:
+        return self.save().read()
+
+    def _read_from(self, file: BackupFile, point: Point) -> History:
+        """Read a download. The messages name the cluster, because the file is temporary."""
+        try:
+            history = file.read(point)
+        except (NoStateError, Refusal) as error:
+            raise type(error)(str(error).replace(str(file), str(self))) from None
+        self.require(history, history.until_seq, history.begin.seq, f"--until-seq {history.until_seq}")
+        return history
+
+    def _choose(self, members: Sequence[Answer]) -> BackupPlan:
+        return choose_among(self._connector, [parse_address(each.address) for each in members], self._reporter)
+
+    def _download(self, plan: BackupPlan, *, from_oldest: bool) -> BackupFile:
+        state = download(plan, self._file, self._reporter, from_oldest=from_oldest)
+        starts = {each.id: _first_seq(each.info) for each in self._members}
+        longest = min(starts, key=starts.__getitem__)
+        if from_oldest and plan.is_committed and starts[longest] < starts.get(plan.node_id, 0):
+            self._reporter.warn(
+                f"{longest} retains an older log than {plan.node_id}, from seq {starts[longest]}, but is no up-to-date "
+                "voter within reach. For an earlier point, give its data directory as SOURCE"
+            )
+        return BackupFile(self._file, self._reporter, VerifiedBackup(REAL, self._file, state))
+
+
+def _rank(info: NodeInfo, view: ClusterView) -> tuple[bool, bool, bool, int, int, int]:
+    """Sort the members, so that the best one to read from is the greatest. A log cannot be relayed."""
+    commit_seq, durable_seq = (0, 0) if info.leader else (info.commit_seq, info.durable_seq)
+    return not info.via, info.node in view.roster.voters, bool(info.leader), commit_seq, durable_seq, -_first_seq(info)
+
+
+def _first_seq(info: NodeInfo) -> int:
+    """Return the seq of a member's oldest state. Early releases report only where their log starts."""
+    return info.earliest_restorable_seq or info.oldest_seq - 1

@@ -11,7 +11,6 @@ from pathlib import Path
 
 from kvclient.cluster.node_info import NO_INFO, NodeInfo, newest_roster
 from kvclient.cluster.view import Answer, ClusterView
-from kvnode.admin.backup.create import staging_directory
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.live_cluster import LiveCluster
 from kvnode.admin.cluster.survey import Seed, Survey, refuse_denials
@@ -33,6 +32,7 @@ from kvnode.admin.restore.swap import rename_durably, too_late_to_undo
 from kvnode.admin.restore.unfinished import has_run
 from kvnode.admin.restore.user_changes import lost_user_changes
 from kvnode.admin.security.cluster_acl import ClusterAcl
+from kvnode.admin.staging import staging_directory
 from kvnode.config.members import Member, is_loopback, parse_members
 
 TIMEOUT_S = 3.0

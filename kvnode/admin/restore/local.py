@@ -7,7 +7,6 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-from kvnode.admin.backup.create import staging_directory
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.directory_info import find_holder
 from kvnode.admin.errors import Refusal
@@ -20,6 +19,7 @@ from kvnode.admin.restore.restore import RestoreRequest
 from kvnode.admin.restore.restore_file import NAME, NewCluster, read_header
 from kvnode.admin.restore.settings_files import edit_files, revert_file
 from kvnode.admin.restore.swap import give_to_owner_of, refuse_undo_after_use, swap_back, swap_in
+from kvnode.admin.staging import staging_directory
 from kvnode.config import single_node
 from kvnode.config.members import Member
 from kvnode.log.directory import CLUSTER_NAME, LOCK, owners, read_identity

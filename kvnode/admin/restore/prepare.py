@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.admin.errors import Refusal
+from kvnode.admin.history.bootstrap import origin_of
 from kvnode.admin.history.build import Summary, write_initial_checkpoint
 from kvnode.admin.history.history import identity_of
 from kvnode.admin.history.point import NEWEST
 from kvnode.admin.history.relation import samples_of
 from kvnode.admin.installation.lineage import Lineage
-from kvnode.admin.restore.bootstrap import origin_of
 from kvnode.admin.restore.comparison import Comparison
 from kvnode.admin.restore.newer_writes import NewerWrites
 from kvnode.admin.restore.restore import Plan, RestoreRequest, plan_restore

@@ -10,6 +10,7 @@ from pathlib import Path
 from kvnode.admin.directory_info import find_holder
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.formatting import moment
+from kvnode.admin.history.bootstrap import create_member, require_empty_directory
 from kvnode.admin.history.build import Summary, write_initial_checkpoint
 from kvnode.admin.history.conflicts import choose_source, committed_seq, latest
 from kvnode.admin.history.data_dir import DirectoryScan, NoStateError
@@ -19,7 +20,6 @@ from kvnode.admin.history.point import Point
 from kvnode.admin.history.restore_point import record_after
 from kvnode.admin.logged_members import why_no_voter
 from kvnode.admin.reporter import Reporter
-from kvnode.admin.restore.bootstrap import create_member, require_empty_directory
 from kvnode.config.config import Config
 from kvnode.log.backup_format import refuse_imports
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS

@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import IO, Final
 
 from kvnode.admin.errors import Refusal
+from kvnode.admin.history.bootstrap import origin_of
 from kvnode.admin.history.build import Summary, summarize
 from kvnode.admin.installation.layout import RESTORE_FILE, kept_path
 from kvnode.admin.installation.lineage import Installation, Lineage
-from kvnode.admin.restore.bootstrap import origin_of
 from kvnode.config.members import Member, is_generated_name, parse_members
 from kvnode.log.checkpoint import checkpoint_path
 from kvnode.log.files import REAL, make_directories, read_piece, replace_durably, replacing

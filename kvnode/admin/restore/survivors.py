@@ -6,10 +6,11 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from kvclient.cluster.node_info import NodeInfo, newest_roster
-from kvnode.admin.backup.create import back_up_cluster
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import OtherCluster, Refusal
+from kvnode.admin.history.choose_node import choose_among
+from kvnode.admin.history.download import download
 from kvnode.admin.history.places import BackupFile, DataDirectory
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.restore import RestoreRequest
@@ -36,9 +37,11 @@ def fetch_logs(
 
 
 def fetch_log(connector: Connector, address: str, path: Path, reporter: Reporter) -> BackupFile:
-    """Only the records show which entries are committed, and so whether two logs that differ are in conflict."""
+    """Download the log of one member, which may differ from the others'.
+
+    Only the records show which entries are committed, and so whether two logs that differ are in conflict."""
     try:
-        back_up_cluster(connector, [parse_address(address)], path, reporter, with_log=True, replace=False)
+        download(choose_among(connector, [parse_address(address)], reporter), path, reporter, from_oldest=True)
     except OtherCluster as error:
         raise Refusal(
             f"{error}. If a restore is unfinished, stop the node at {address} instead, and add a copy of its data "

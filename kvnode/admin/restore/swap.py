@@ -19,9 +19,9 @@ from typing import IO
 
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Refusal
+from kvnode.admin.history.bootstrap import create_member
 from kvnode.admin.history.data_dir import NoStateError, scan_directory
 from kvnode.admin.history.relation import Outline, claims_of
-from kvnode.admin.restore.bootstrap import create_member
 from kvnode.admin.restore.newer_writes import in_directory
 from kvnode.admin.restore.restore_file import NewCluster, unpack
 from kvnode.log.directory import LOCK, is_ignored_file, lock, owners, read_identity, replacement_of

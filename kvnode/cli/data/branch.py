@@ -96,7 +96,7 @@ def branch(
     """
     from kvnode.admin.branch.build import BranchRequest, build_branch
     from kvnode.admin.branch.folder import start_command, temporary_folder
-    from kvnode.admin.branch.snapshot import RunningCluster
+    from kvnode.admin.branch.snapshot import Production
     from kvnode.cli.data.branch_report import describe_branch
     from kvnode.cli.data.points import parse_point_or_age
     from kvnode.local.branch import choose_ports
@@ -108,7 +108,7 @@ def branch(
     with interruptible("the branch is not running"), ExitStack() as stack:
         if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:
             stack.callback(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, exit_on_signal))
-        origin = RunningCluster.find(*find_addresses(connect, cluster, file, nodes)) if source is None else source
+        origin = Production.find(*find_addresses(connect, cluster, file, nodes)) if source is None else source
         member = choose_ports(port, () if isinstance(origin, str) else origin.members, stack)
         folder = stack.enter_context(temporary_folder()) if data is None else path_of(data)
         made = build_branch(BranchRequest(origin, folder, point, shift_expiry), current_system(), REPORTER)

@@ -19,6 +19,7 @@ from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.fetching import fetcher
 from kvnode.admin.history import download
 from kvnode.admin.history.choose_node import choose_node
+from kvnode.admin.history.download import fetch_backup
 from kvnode.cli import main
 from kvnode.cli.progress import REPORTER
 from kvnode.config.members import Address
@@ -221,9 +222,9 @@ def test_backup_fails_if_only_a_deposed_leader_remains(
     def fetch_after_the_source_dies(*arguments: Any, **options: Any) -> None:
         cluster.kill(*others)
         cluster.start(deposed)
-        download.fetch_backup(*arguments, **options)
+        fetch_backup(*arguments, **options)
 
-    monkeypatch.setattr(create, "fetch_backup", fetch_after_the_source_dies)
+    monkeypatch.setattr(download, "fetch_backup", fetch_after_the_source_dies)
     monkeypatch.setattr(create, "NICENESS", 0)
     monkeypatch.setattr(fetcher, "PATIENCE_S", 0)
     result = CliRunner().invoke(main, ["backup", address(cluster, source), str(tmp_path / "monday")])

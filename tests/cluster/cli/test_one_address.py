@@ -17,6 +17,7 @@ from kvnode.admin.cluster.survey import survey
 from kvnode.admin.fetching import fetcher
 from kvnode.admin.fetching.client_port import ClientPortTransport
 from kvnode.admin.history import download
+from kvnode.admin.history.download import fetch_backup
 from kvnode.versions import SUPPORTED
 from tests.support.certificates import Authority
 from tests.support.cli.running import output_of
@@ -214,7 +215,7 @@ def test_the_reached_member_loses_its_quorum_and_dies(far, monkeypatch):
 
     def fetch_after_its_death(*arguments, **options):
         far.kill("A")
-        download.fetch_backup(*arguments, **options)
+        fetch_backup(*arguments, **options)
 
     with tunnel(far.address("A")) as address:
         assert "There is no leader; 1 of 3 members up" in output_of(
@@ -222,7 +223,7 @@ def test_the_reached_member_loses_its_quorum_and_dies(far, monkeypatch):
         )
         text = output_of("backup", address, "file")
         assert ("may lack" in text, digest in text) == (True, True), text
-        monkeypatch.setattr(create, "fetch_backup", fetch_after_its_death)
+        monkeypatch.setattr(download, "fetch_backup", fetch_after_its_death)
         monkeypatch.setattr(fetcher, "PATIENCE_S", 0)
         assert address in output_of("backup", address, "second", code=1)
         assert not list(Path().glob("second*"))

@@ -8,14 +8,14 @@ from contextlib import suppress
 from dataclasses import replace
 
 from kvclient.migration.servers.server import Server
-from kvnode.admin.backup.create import fetch_committed_log
 from kvnode.admin.cluster.connector import Connector
+from kvnode.admin.cluster.survey import survey
 from kvnode.admin.errors import OtherCluster, Refusal
 from kvnode.admin.formatting import moment
-from kvnode.admin.history.backup_file import VerifiedBackup
+from kvnode.admin.history.choose_node import REQUEST_TIMEOUT_S
 from kvnode.admin.history.data_dir import NoStateError
 from kvnode.admin.history.history import identity_of
-from kvnode.admin.history.places import RECENT_MS, Archive, BackupFile, Place
+from kvnode.admin.history.places import RECENT_MS, Archive, BackupFile, Place, RunningCluster
 from kvnode.admin.recover.feed import has_flushed, runs_since
 from kvnode.admin.recover.finding.point import RecoveryPoint, Wanted, find_point
 from kvnode.admin.recover.finding.selection import Scope
@@ -23,7 +23,6 @@ from kvnode.admin.recover.folder import Folder, Job
 from kvnode.admin.recover.markers import Markers
 from kvnode.admin.reporter import Reporter
 from kvnode.config.members import Address
-from kvnode.log.files import REAL
 from kvnode.log.record import SEQ_MAX, Record
 
 NAMED_LOGS_MAX = 3
@@ -54,14 +53,13 @@ class Sources:
     def save_log(self, *, in_use: str = "") -> BackupFile:
         """Safety: The recovery's own writes can compact the log, so it is saved before the first of them."""
         self._server.ask(0, b"DBSIZE")  # This waits for a leader.
-        fetched = self._folder.work / "log"
-        fetch_committed_log(self._connector, self._addresses, fetched, self._reporter)
-        verified = VerifiedBackup(REAL, fetched)
-        path = self._folder.keep_log(fetched, verified.source(fetched), in_use=in_use)
+        view = survey(self._connector, map(str, self._addresses), REQUEST_TIMEOUT_S)
+        fetched = RunningCluster(self._connector, view, self._folder.work / "log", self._reporter).save()
+        path = self._folder.keep_log(fetched.path, fetched.read(), in_use=in_use)
         self._reporter.note(f"the log is saved as {path}. It has all data, so delete it when you are done")
         for earlier in [each for each in self._folder.logs() if each != path][:NAMED_LOGS_MAX]:
             self._reporter.note(f"to search an earlier log, run: kvnode recover {shlex.quote(str(earlier))}")
-        return BackupFile(path, self._reporter, verified)
+        return fetched.moved_to(path)
 
     def records_after(self, point: RecoveryPoint, place: Place | None, job: Job, *, again: bool) -> Iterator[Record]:
         """An archive is read for a day after the point. The cluster's log follows, if it was saved or is needed."""

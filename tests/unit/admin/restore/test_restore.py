@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from kvnode.admin.history.bootstrap import create_member
 from kvnode.admin.restore import restore
-from kvnode.admin.restore.bootstrap import create_member
 from kvnode.cli.inspect_log.entries import time_text
 from kvnode.log.directory import lock
 from kvnode.log.files import REAL

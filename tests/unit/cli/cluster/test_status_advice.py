@@ -8,9 +8,9 @@ from functools import cache, partial
 import pytest
 
 from kvclient.requests import parse_info
+from kvnode.admin.history.bootstrap import create_member
 from kvnode.admin.history.build import write_initial_checkpoint
 from kvnode.admin.history.data_dir import scan_directory
-from kvnode.admin.restore.bootstrap import create_member
 from kvnode.log.identity import Identity
 from kvnode.log.record import SEQ_MAX
 from tests.support.cli.running import run

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from kvnode.admin.history.bootstrap import create_member
 from kvnode.admin.history.build import write_initial_checkpoint
 from kvnode.admin.history.data_dir import scan_directory
-from kvnode.admin.restore.bootstrap import create_member
 from kvnode.config.members import generate_name
 from kvnode.log.errors import DamageError
 from kvnode.log.identity import Identity

@@ -2,9 +2,9 @@
 
 import pytest
 
+from kvnode.admin.history.bootstrap import create_member
 from kvnode.admin.history.build import write_initial_checkpoint
 from kvnode.admin.history.data_dir import scan_directory
-from kvnode.admin.restore.bootstrap import create_member
 from kvnode.log.checkpoint import checkpoint_path
 from kvnode.log.identity import Identity
 from kvnode.log.record import HEADER_BYTES, encode

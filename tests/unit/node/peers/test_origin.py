@@ -5,10 +5,10 @@ from functools import cache
 
 import pytest
 
+from kvnode.admin.history.bootstrap import create_member
 from kvnode.admin.history.build import write_initial_checkpoint
 from kvnode.admin.history.data_dir import scan_directory
 from kvnode.admin.history.history import identity_of
-from kvnode.admin.restore.bootstrap import create_member
 from kvnode.log.directory import read_identity
 from kvnode.log.identity import EMPTY_ORIGIN, Identity
 from kvnode.node.cluster.split_guard import LISTEN_MS
