@@ -8,14 +8,16 @@ the retained log starts after it. No state is lost, because the checkpoint cover
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
+from kvnode.log.checkpoint import checkpoint_path, read_checkpoint
 from kvnode.log.directory import segment_paths
 from kvnode.log.files import Files, read_piece
-from kvnode.log.mark import RecordEnd
+from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import HEADER_BYTES, BadRecord, decode_head, decode_header
 from kvnode.log.repair.runs import Run
-from kvnode.log.segment import HEADER_BYTES_MAX, refuse_newer, why_header_is_wrong
+from kvnode.log.segment import HEADER_BYTES_MAX, refuse_newer, segment_name, why_header_is_wrong
 
 PIECE_BYTES = 256 * 1024
 
@@ -41,6 +43,30 @@ def segments_before(files: Files, directory: Path, whose: tuple[str, str], base:
         return  # Compaction has just deleted the segment.
     except OSError as error:
         raise BadRecord(f"{error.filename or directory} cannot be read ({error.strerror})") from error
+
+
+def start_of_segment(files: Files, directory: Path, whose: tuple[str, str], first_seq: int) -> RecordEnd | None:
+    """Return the end of the record before a segment, or None if the segment is missing or its header is corrupt."""
+    try:
+        return _open(files, first_seq, directory / segment_name(first_seq), whose)[1]
+    except (BadRecord, OSError):
+        return None
+
+
+def start_of_corrupt_history(
+    files: Files, directory: Path, whose: tuple[str, str], base: RecordEnd
+) -> RecordEnd | None:
+    """Return the earliest known position from which the log before `base` can be repaired, or None if it is intact."""
+    with suppress(BadRecord):
+        for _ in segments_before(files, directory, whose, base):
+            pass
+        return None
+    for first_seq in [seq for seq, _ in segment_paths(files, directory) if seq <= base.seq]:
+        if start := BEGINNING if first_seq == 1 else start_of_segment(files, directory, whose, first_seq):
+            return start
+        with suppress(BadRecord, OSError):
+            return read_checkpoint(files, checkpoint_path(directory, first_seq - 1)).end
+    return base
 
 
 def _open(files: Files, first_seq: int, path: Path, whose: tuple[str, str]) -> Segment:

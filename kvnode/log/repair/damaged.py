@@ -15,6 +15,7 @@ import threading
 from bisect import bisect_right
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 
 from kvnode.log.damage import Gap
@@ -22,6 +23,7 @@ from kvnode.log.directory import identify, locking, read_mark, remove_temporary,
 from kvnode.log.discard import Cut
 from kvnode.log.errors import DoesNotFit, LogError, NoSpaceError
 from kvnode.log.files import REAL, Files, read_piece
+from kvnode.log.history import start_of_corrupt_history
 from kvnode.log.identity import Identity
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.operations import Operations
@@ -66,7 +68,7 @@ class DamagedLog:
         self._generation = 0
         self._layout = LogLayout(BEGINNING)
         self._segments: list[SegmentRuns] = []
-        self.origin: Origin = find_origin(files, directory, (identity.cluster_id, identity.node_id))
+        self.origin: Origin = find_origin(files, directory, self.whose)
         self._rescan(progress=progress)
 
     @classmethod
@@ -98,6 +100,16 @@ class DamagedLog:
         return f"damaged log of {self.identity.node_id} last={self.last_seq} gaps={len(self._layout.breaks)}"
 
     @property
+    def whose(self) -> tuple[str, str]:
+        """The cluster id and the node id."""
+        return self.identity.cluster_id, self.identity.node_id
+
+    @property
+    def checkpoint_seq(self) -> int:
+        """The seq of the newest checkpoint that was intact when the log was opened, or 0."""
+        return self.origin.checkpoint.end.seq if self.origin.checkpoint else 0
+
+    @property
     def base(self) -> RecordEnd:
         """The position just before the first record that the log should contain."""
         return self._layout.base
@@ -117,8 +129,15 @@ class DamagedLog:
         """The highest commit index stored in a valid record, capped at `last_seq`."""
         return self._layout.commit_seq
 
-    def repair(self, records: Sequence[Record], *, is_first: bool) -> bool:
-        """Write the next records of the first gap. Return True once the gap is durably filled.
+    def include_corrupt_history(self, progress: Callable[[int, int], None]) -> None:
+        """Move `base` back to the start of the retained log if that is corrupt, so that `gaps` lists its gaps too."""
+        with self._change("read the log"):
+            if start := start_of_corrupt_history(self.files, self.directory, self.whose, self.base):
+                self.origin = replace(self.origin, base=start)
+                self._rescan((), progress)
+
+    def repair(self, records: Sequence[Record], *, is_first: bool, position: int = 0) -> bool:
+        """Write the next records of `gaps[position]`. Return True once the gap is durably filled.
 
         The records must have been validated by `select_missing_records`, and may be spread over any number of calls.
         `is_first` starts or restarts the repair of the gap. A gap with no missing entries is repaired with an empty
@@ -133,8 +152,8 @@ class DamagedLog:
             elif self._filler is None:
                 raise DoesNotFit("before", "the repair of this gap must be restarted")
             if self._filler is None:
-                first = self._layout.breaks[0]
-                self._filler = GapFiller(self.files, self.identity, self._segments, first, self._segment_bytes)
+                place = self._layout.breaks[position]
+                self._filler = GapFiller(self.files, self.identity, self._segments, place, self._segment_bytes)
                 self._filler.begin()
             filler = self._filler
             filler.take(records)
@@ -144,8 +163,8 @@ class DamagedLog:
             filler.publish()
             self._filler = None
             self._rescan({draft.path for draft in filler.drafts})
-            if self._layout.breaks and self._layout.breaks[0].gap.before.seq < filler.gap.next_seq:
-                raise DoesNotFit("after", f"more corruption was found during the repair: {self.gaps[0]}")
+            if (later := self.gaps[position:]) and later[0].before.seq < filler.gap.next_seq:
+                raise DoesNotFit("after", f"more corruption was found during the repair: {later[0]}")
         return True
 
     def truncate_at_gap(self, reason: str) -> Cut:
@@ -213,9 +232,8 @@ class DamagedLog:
         self, changed: Container[Path] | None = None, progress: Callable[[int, int], None] | None = None
     ) -> None:
         """Read all segments, or only those in `changed`, and recompute the layout."""
-        whose = self.identity.cluster_id, self.identity.node_id
         known = [] if changed is None else [segment for segment in self._segments if segment.path not in changed]
-        segments = read_segments(self.files, self.directory, whose, self.origin, progress, known=known)
+        segments = read_segments(self.files, self.directory, self.whose, self.origin, progress, known=known)
         layout = resolve(segments, self._read_mark(), self.origin.base)
         with self._guard:
             self._segments = segments

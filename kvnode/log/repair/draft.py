@@ -25,8 +25,8 @@ class Draft:
         self.path = path
         self.size = 0
         self._files = files
-        self._temporary = path.with_name(path.name + ".tmp")
-        self._fd: int | None = files.create(self._temporary)
+        self.temporary = path.with_name(path.name + ".tmp")
+        self._fd: int | None = files.create(self.temporary)
         self._checksum = 0
         self._written = 0
         self._pending: list[bytes] = []
@@ -59,23 +59,23 @@ class Draft:
         for start in range(0, self.size, CHUNK_BYTES):
             found = google_crc32c.extend(found, files.pread(fd, min(CHUNK_BYTES, self.size - start), start))
         if found != self._checksum or files.size(fd) != self.size:
-            raise DiskError(f"{self._temporary} was corrupt when read back after fsync. Check the disk.")
+            raise DiskError(f"{self.temporary} was corrupt when read back after fsync. Check the disk.")
         self._close()
 
     def publish(self) -> None:
         """Durably rename the file to its final name."""
-        self._files.rename(self._temporary, self.path)
+        self._files.rename(self.temporary, self.path)
         self._files.fsync_dir(self.path.parent)
 
     def discard(self) -> None:
         """Close and delete the temporary file."""
         self._close()
-        if self._files.kind(self._temporary) is not None:
-            self._files.unlink(self._temporary)
+        if self._files.kind(self.temporary) is not None:
+            self._files.unlink(self.temporary)
 
     def _open(self) -> int:
         if self._fd is None:
-            raise DiskError(f"{self._temporary} is closed.")
+            raise DiskError(f"{self.temporary} is closed.")
         return self._fd
 
     def _close(self) -> None:

@@ -5,7 +5,8 @@ segment file is named after its first seq. The drafts (replacement files) are wr
 
   * If L and R are the same file, its draft holds the valid prefix, the missing records and the rest of the file.
   * Otherwise, the missing records before R's first seq come first. If L ends with garbage, they follow L's valid prefix
-    in a draft of L. If L ends cleanly or does not exist, they start a new segment. Full drafts roll over to new ones.
+    in a draft of L. If L ends cleanly or does not exist, they start a new segment. Drafts roll over to new ones
+    when they are full, and after each checkpoint.
   * Then, unless R is intact from its header on, its draft gets a new header, the remaining missing records and the rest
     of the file.
 
@@ -18,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from kvnode.log.checkpoint import checkpoint_seqs
 from kvnode.log.damage import Gap
 from kvnode.log.discard import move_segments
 from kvnode.log.errors import DoesNotFit
@@ -71,6 +73,7 @@ class GapFiller:
         self._files = files
         self._identity = identity
         self._segment_bytes = segment_bytes
+        self._checkpoint_seqs = checkpoint_seqs(files, place.right.path.parent)
         self._left, self._right = place.left, place.right
         by_path = {segment.path: segment for segment in segments}
         self._right_file = by_path[place.right.path]
@@ -127,12 +130,15 @@ class GapFiller:
                 raise DoesNotFit("after", f"{record} crosses the segment boundary at seq {name}")
             if not self._has_begun_right:
                 self._begin_right()
-        elif not self.drafts or (not self._is_within_one and self._is_full(record)):
+        elif not self.drafts or (not self._is_within_one and self._starts_segment(record)):
             self._begin(segment_name(record.first_seq), has_header=True)
         self.drafts[-1].write(record.raw)
 
-    def _is_full(self, record: Record) -> bool:
-        return self.drafts[-1].size + record.size > self._segment_bytes
+    def _starts_segment(self, record: Record) -> bool:
+        """A checkpoint is a restore point only if a segment starts right after it."""
+        draft = self.drafts[-1]
+        is_due = draft.size + record.size > self._segment_bytes or record.first_seq - 1 in self._checkpoint_seqs
+        return is_due and draft.path.name != segment_name(record.first_seq)
 
     def _begin_right(self) -> None:
         self._begin(self._right.path.name, has_header=True)

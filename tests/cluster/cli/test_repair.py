@@ -12,6 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.log.checkpoint import checkpoint_path, checkpoint_seqs
+from kvnode.log.files import REAL
+from tests.support.cli.damaged_logs import flip, segment
 from tests.support.cluster.fixtures import CLUSTERS, MakeCluster, started
 from tests.support.cluster.harness import HANG_S, HOST, ROOT, Cluster, eventually, node_environment, program
 from tests.support.cluster.load import load
@@ -122,6 +125,29 @@ def test_a_stopped_node_is_repaired_while_the_others_serve(cluster: Cluster) -> 
     assert last == "`kvnode start` would start this node."
     check_intact(cluster, stopped)
     writes.check(cluster.client(stopped))
+
+
+def test_history_and_its_checkpoint_are_repaired_from_a_running_member(make_cluster: MakeCluster) -> None:
+    cluster = started(make_cluster(options={"retain_bytes": "1KiB"}))
+    leader = cluster.wait_for_leader()
+    stopped, client = cluster.followers()[0], cluster.client(leader)
+    data = cluster.data(stopped)
+    for number in range(3):
+        client.set(f"key{number}", VALUE)
+        client.save()
+        eventually(
+            lambda: checkpoint_seqs(REAL, data) == checkpoint_seqs(REAL, cluster.data(leader)), "both have saved"
+        )
+    eventually(lambda: len(checkpoint_seqs(REAL, data)) == 2, "the log is compacted")
+    oldest = checkpoint_seqs(REAL, data)[0]
+    eventually(lambda: segments(data)[0] == segment(data, oldest + 1), "the log starts at the older checkpoint")
+    assert cluster.stop(stopped) == 0
+    for path in (checkpoint_path(data, oldest), segments(data)[0]):
+        flip(path, 10 * KIB)
+    done = run("repair", data, "--from", peer(cluster, leader))
+    assert (done.returncode, done.stderr) == (0, "")
+    assert f"repaired {checkpoint_path(data, oldest)} from {peer(cluster, leader)}" in done.stdout
+    check_intact(cluster, stopped)
 
 
 def test_repair_refuses_a_running_node_and_accepts_a_client_port(cluster: Cluster) -> None:

@@ -6,22 +6,29 @@ import socket
 import threading
 from collections.abc import Sequence
 from itertools import pairwise
+from pathlib import Path
 from typing import Any
 
 from kvnode.config.members import Address
+from kvnode.log.checkpoint import read_part
+from kvnode.log.files import REAL
 from kvnode.log.record import Record
 from kvnode.net.frames import Frames, frame, unpack
 from kvnode.node.disk_ops import DAMAGED, DIFFERS, ENDS
 from kvnode.node.peers import wire
+from kvnode.node.protocol.checkpoints import CheckpointPiece, FetchCheckpoint
 from kvnode.node.protocol.repair import Fetch, Fetched
+from kvnode.node.repair.transfer import piece_of
 
 WAIT_S = 10.0
+PIECE_BYTES = 200
 
 
 class FakeMember:
     """A context manager that serves `records`, one per reply, except those that contain a seq in `damaged`.
 
-    It closes a connection after `hangs_up_after` replies. `asked` lists the after_seq of each request.
+    It closes a connection after `hangs_up_after` replies. `asked` lists the after_seq of each request for records.
+    It serves the checkpoints of the data directory `directory`.
     """
 
     def __init__(
@@ -31,6 +38,7 @@ class FakeMember:
         *,
         damaged: Sequence[int] = (),
         hangs_up_after: int | None = None,
+        directory: Path | None = None,
     ) -> None:
         self.asked: list[int] = []
         self.hellos: list[list[Any]] = []
@@ -40,6 +48,7 @@ class FakeMember:
         self._end = records[-1]
         self._damaged = set(damaged)
         self._hangs_up_after = hangs_up_after
+        self._directory = directory
         self._listener = socket.create_server(("127.0.0.1", 0))
         self._thread = threading.Thread(target=self._run, name="fake member")
         self._is_stopped = False
@@ -88,7 +97,7 @@ class FakeMember:
                     is_open = self._handshake(link, unpack(body))
                     continue
                 request = wire.decode(body)
-                assert isinstance(request, Fetch)
+                assert isinstance(request, (Fetch, FetchCheckpoint))
                 if answers == self._hangs_up_after:
                     link.close()
                     return
@@ -104,7 +113,10 @@ class FakeMember:
         link.sendall(frame(["welcome", wire.VERSION]))
         return True
 
-    def _answer(self, request: Fetch) -> Fetched:
+    def _answer(self, request: Fetch | FetchCheckpoint) -> Fetched | CheckpointPiece:
+        if isinstance(request, FetchCheckpoint):
+            part = self._directory and read_part(REAL, self._directory, request.seq, request.offset, PIECE_BYTES)
+            return piece_of(request.token, *(part or (0, 0, b"")))
         self.asked.append(request.after_seq)
         place = request.after_seq, request.after_checksum
         record = self._following.get(place)

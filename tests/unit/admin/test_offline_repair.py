@@ -3,27 +3,34 @@
 from __future__ import annotations
 
 import os
+import shutil
 import socket
 import threading
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
+from itertools import combinations
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
 
 from kvnode.admin.fetching import fetcher
+from kvnode.admin.verify import examine
 from kvnode.cli import main
+from kvnode.log.checkpoint import checkpoint_path
 from kvnode.log.files import REAL
 from kvnode.log.record import Record, encode
+from kvnode.log.retention import restore_points
 from kvnode.node.checkpoint_builder.fold import make_checkpoint
 from tests.support.cli.damaged_logs import (
     CLUSTER,
+    add,
     corrupt_a_header,
     corrupt_a_record,
     corrupt_two_ranges,
     flip,
     lose_the_first_segment,
+    lower_mark,
     open_one,
     records,
     segment,
@@ -101,14 +108,138 @@ def test_repair_does_not_change_an_intact_log(good: Path, data: Path) -> None:
     }
 
 
-def test_corruption_before_the_checkpoint_is_reported_as_not_repaired(data: Path) -> None:
-    make_checkpoint(REAL, data, 54)
-    corrupt_a_record(data)
-    with member() as peer:
+# Corruption that a start does not need repaired
+
+
+def verifies_as_intact(data: Path) -> bool:
+    return all(check["status"] == "OK" for check in examine(data)["checks"])
+
+
+def files_of(directory: Path) -> dict[str, bytes]:
+    return logs(directory) | {path.name: path.read_bytes() for path in directory.glob("checkpoints/*")}
+
+
+@pytest.fixture
+def intact(data: Path, tmp_path: Path) -> Path:
+    """Give `data` checkpoints at 18, 36 and 72, compact it up to the first, and return a copy."""
+    for seq in (18, 36, 72):
+        make_checkpoint(REAL, data, seq)
+    segment(data, 1).unlink()
+    return shutil.copytree(data, tmp_path / "intact")
+
+
+def flip_checkpoint(data: Path, seq: int) -> None:
+    flip(checkpoint_path(data, seq), 150)
+
+
+OLD_DAMAGE: dict[str, Callable[[Path], None]] = {
+    "record": corrupt_a_record,
+    "header": corrupt_a_header,
+    "oldest header": lambda data: flip(segment(data, 19), 20),
+    "segment": lambda data: segment(data, 37).unlink(),
+    "last segment": lambda data: segment(data, 55).unlink(),
+    "end of a segment": lambda data: truncate_by(segment(data, 55), 5),
+    "stray bytes": lambda data: add(segment(data, 37), b"stray"),
+    "record after the checkpoint": lambda data: flip(segment(data, 73), 200),
+    "oldest checkpoint": lambda data: flip_checkpoint(data, 18),
+    "older checkpoint": lambda data: flip_checkpoint(data, 36),
+    "newest checkpoint": lambda data: flip_checkpoint(data, 72),
+    "copy of the ballot": lambda data: flip(data / "ballot", 20),
+}
+
+
+@pytest.mark.parametrize("name", OLD_DAMAGE)
+def test_repair_restores_history_and_checkpoints_byte_for_byte(name: str, data: Path, intact: Path) -> None:
+    OLD_DAMAGE[name](data)
+    with member(directory=intact) as peer:
         result = repair(data, peer.address)
-    assert result.exit_code == CliRunner().invoke(main, ["verify", str(data)]).exit_code == 0
-    assert "the log before seq 37 cannot be read" in result.stdout
-    assert "the log before the checkpoint was not repaired" in result.stderr
+    assert (result.exit_code, result.stderr) == (0, ""), result.output
+    assert "nothing to fetch" not in result.stdout
+    assert files_of(data) == files_of(intact)
+    assert verifies_as_intact(data)
+
+
+@pytest.mark.parametrize("has_data", [True, False])
+def test_repair_succeeds_only_if_no_corruption_remains(has_data: bool, data: Path, intact: Path) -> None:
+    for names in combinations(OLD_DAMAGE, 2):
+        shutil.rmtree(data)
+        shutil.copytree(intact, data)
+        with suppress(FileNotFoundError):  # The first may have deleted the file.
+            for name in names:
+                OLD_DAMAGE[name](data)
+        with member(directory=intact) if has_data else member(damaged=range(81)) as peer:
+            result = repair(data, peer.address)
+        assert result.exit_code == (0 if verifies_as_intact(data) else 1), (names, result.output)
+        if result.exit_code == 0:
+            assert files_of(data).keys() >= files_of(intact).keys() - {segment(data, 55).name}, names
+        else:
+            assert result.stderr, names
+            assert not has_data or {*names} == {"oldest header", "oldest checkpoint"}, (names, result.output)
+
+
+def test_repair_says_what_it_did_before_the_checkpoint(data: Path, intact: Path) -> None:
+    corrupt_a_record(data)
+    flip_checkpoint(data, 18)
+    flip_checkpoint(data, 36)
+    with member(directory=intact) as peer:
+        result = repair(data, peer.address)
+    assert result.stdout == (
+        f"{data}: node A, 1 range to repair before the checkpoint\n"
+        f"  {segment(data, 19)} at offset 261: entries 23 to 24: checksum mismatch.\n"
+        f"repaired 1 of 1 range: 2 entries from {peer.address}, 97 bytes\n"
+        f"repaired {checkpoint_path(data, 18)} from {peer.address}\n"
+        f"repaired {checkpoint_path(data, 36)} from this node's log\n{START}"
+    )
+
+
+def test_history_that_no_member_has_fails_the_repair_and_is_kept(data: Path, intact: Path) -> None:
+    corrupt_a_record(data)
+    flip_checkpoint(data, 18)
+    expected = files_of(data)
+    flip(segment(data, 55), 300)
+    with member(damaged=[23]) as peer:
+        result = repair(data, peer.address)
+    assert result.exit_code == 1
+    assert "repaired 1 of 2 ranges" in result.stdout
+    assert f"entries 23 to 24: {peer.address}: its copy is also corrupt." in result.stderr
+    assert f"the checkpoint at seq 18: {peer.address}: it does not have this checkpoint." in result.stderr
+    assert "No current data is lost" in result.stderr
+    assert files_of(data) == expected
+
+
+def test_repaired_segments_start_after_each_checkpoint(data: Path) -> None:
+    """Otherwise the checkpoint would no longer be a restore point."""
+    for seq in (24, 72):
+        make_checkpoint(REAL, data, seq)
+    segment(data, 19).unlink()
+    with member() as peer:
+        assert repair(data, peer.address).exit_code == 0
+    assert [point.seq for point in restore_points(REAL, data, 72)] == [0, 24, 72]
+
+
+def test_the_checkpoint_of_a_diverged_member_is_rejected(data: Path, intact: Path, tmp_path: Path) -> None:
+    log = open_one(tmp_path / "diverged")
+    log.save_hard_state(2, "B")
+    log.append([encode(0, 1, 1, 77, 0, [["SET", b"other", b"1"]] * 18)])
+    log.close()
+    make_checkpoint(REAL, tmp_path / "diverged", 18)
+    flip_checkpoint(data, 18)
+    before = files_of(data)
+    with member(directory=tmp_path / "diverged") as wrong, member(directory=intact) as right:
+        result = repair(data, wrong.address)
+        assert (result.exit_code, files_of(data)) == (1, before)
+        assert "its checkpoint does not match this node's log" in result.stderr
+        assert repair(data, wrong.address, right.address).exit_code == 0
+    assert files_of(data) == files_of(intact)
+
+
+def test_no_checkpoint_is_built_from_entries_that_may_be_uncommitted(data: Path, intact: Path) -> None:
+    truncate_by(segment(data, 73), sum(record.size for record in records()[36:]))
+    lower_mark(data, 72)
+    checkpoint_path(data, 72).write_bytes(b"not a checkpoint")
+    with member() as peer:
+        assert repair(data, peer.address).exit_code == 1
+    assert checkpoint_path(data, 72).read_bytes() == b"not a checkpoint"
 
 
 # Corruption that only `kvnode start` can repair
