@@ -32,7 +32,7 @@ def write_files(files: Mapping[Path, bytes], replace: Collection[Path] = ()) -> 
         try:
             for path, data in files.items():
                 if _make_folder(path.parent, created):
-                    _create(path.parent / ".gitignore", _GITIGNORE, created)
+                    hide_from_git(path.parent, created)
                 if path in replace and path.exists():
                     target = path.resolve()
                     temporary = target.with_name(f".kvnode-{secrets.token_hex(8)}.tmp")
@@ -54,6 +54,12 @@ def write_files(files: Mapping[Path, bytes], replace: Collection[Path] = ()) -> 
             if isinstance(error, OSError):
                 raise Failure(f"cannot write {path}: {error.strerror}") from None
             raise
+
+
+def hide_from_git(folder: Path, created: list[Path] | None = None) -> None:
+    """Make git ignore a folder, unless it has its own rules. A new file is added to `created`. Raises OSError."""
+    with suppress(FileExistsError):
+        _create(folder / ".gitignore", _GITIGNORE, [] if created is None else created)
 
 
 def refuse_existing(paths: Collection[Path]) -> None:
