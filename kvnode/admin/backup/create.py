@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from kvnode.admin.backup.replacing import publish, refuse_bad_target
@@ -13,6 +14,7 @@ from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.survey import ask_each, pinned_to_view
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.fetching.errors import FetchError
 from kvnode.admin.history.backup_file import VerifiedBackup
 from kvnode.admin.history.build import Summary, summarize, write_backup
 from kvnode.admin.history.choose_node import (
@@ -22,12 +24,14 @@ from kvnode.admin.history.choose_node import (
 )
 from kvnode.admin.history.data_dir import scan_directory
 from kvnode.admin.history.download import download
+from kvnode.admin.history.relation import directory_has, member_has
 from kvnode.admin.logged_members import why_no_voter
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.staging import staging_directory
 from kvnode.config.members import Address
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
 
 NICENESS = 10
@@ -78,7 +82,8 @@ def _back_up(source: Path | BackupPlan, file: Path, reporter: Reporter, *, with_
             with reporter.progress("verifying", made.stat().st_size) as progress:
                 summary = summarize(REAL, made, made, progress.add)
             is_leaderless = plan is not None and not plan.is_committed
-            kept = publish(made, target, reporter, replace=replace, is_leaderless=is_leaderless)
+            source_log = partial(_source_has, source)
+            kept = publish(made, target, source_log, reporter, replace=replace, is_leaderless=is_leaderless)
     except LogError as error:
         raise Refusal(str(error)) from None
     except BadRecord as error:
@@ -92,6 +97,15 @@ def _back_up(source: Path | BackupPlan, file: Path, reporter: Reporter, *, with_
             f"{plan.restorable_seq}. If you need the earlier entries, try again or back up a data directory"
         )
     return Backup(summary, kept, warning)
+
+
+def _source_has(source: Path | BackupPlan, position: RecordEnd) -> bool | None:
+    """The LogProbe of the directory or the member that has supplied the backup."""
+    if isinstance(source, Path):
+        return directory_has(source, position)
+    with suppress(FetchError), closing(source.fetcher) as members:
+        return members.ask(lambda member: member_has(member.fetch, position), is_patient=False)
+    return None
 
 
 def _read(directory: Path, made: Path, reporter: Reporter, *, with_log: bool) -> None:

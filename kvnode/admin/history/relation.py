@@ -14,7 +14,8 @@ If the log is compacted and neither terms nor claims contradict, the relation is
     To compare                                  Use
     a backup, a data directory or an archive    outline_of(source), with what history/places.py has read
     a running cluster                           outline_of_member(info, fetch)
-    one object of an archive                    outline_of_object(folder, stored)
+    a source's whole retained log               directory_has or member_has, as an Outline's `in_log`
+    one object of an archive                    outline_of_object(end, checksum_at)
     a history that is not at hand               Outline(end), perhaps with samples_of(source, end)
 
 Safety: The members of one cluster may differ in their uncommitted records. DIVERGED therefore shows a clone only if the
@@ -27,18 +28,21 @@ objects in an archive's gap (archive/histories.py).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import cache, partial
 from itertools import chain, product, takewhile
 from math import log2
+from pathlib import Path
 
 from kvclient.cluster.node_info import NodeInfo
-from kvnode.admin.history.archive.folder import Folder
-from kvnode.admin.history.archive.names import Base, Run
 from kvnode.admin.history.history import History, end_of, identity_of, settings_in, split_preamble
+from kvnode.log.errors import LogError
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import SEQ_MAX
+from kvnode.log.viewing.listing import list_log
+from kvnode.log.viewing.reader import Found, Reader
 from kvnode.node.disk_ops import DIFFERS
 from kvnode.node.protocol.repair import Fetched
 from kvnode.store.setting_names import CLAIMS, CLAIMS_MAX, parse_claims
@@ -146,6 +150,16 @@ def source_has(source: History, position: RecordEnd) -> bool | None:
     return position_at(source, position.seq).checksum == position.checksum
 
 
+def directory_has(directory: Path, position: RecordEnd) -> bool | None:
+    """The LogProbe of all that a data directory retains. It reads only the segment with that seq."""
+    with suppress(LogError, OSError):
+        for item in Reader(list_log(directory), position.seq, position.seq + 1):
+            if isinstance(item, Found):
+                is_next = item.record.first_seq > position.seq
+                return position.checksum == (item.record.prev_checksum if is_next else item.record.checksum)
+    return None
+
+
 def position_at(source: History, seq: int) -> RecordEnd:
     """Return a seq of a source, with the term and the checksum of the record that contains it."""
     if seq == source.begin.seq:
@@ -190,7 +204,6 @@ def member_has(fetch: Callable[[int, int], Fetched], position: RecordEnd) -> boo
     return True if answer.records else False if answer.why == DIFFERS else None
 
 
-def outline_of_object(folder: Folder, stored: Run | Base) -> Outline:
-    """Outline an archived run or checkpoint, for the seqs that it covers. It and its reads raise UnusableError."""
-    seq, checksum = folder.end_of(stored)
-    return Outline(RecordEnd(seq, 0, checksum), in_log=lambda at: folder.checksum_at(stored, at.seq) == at.checksum)
+def outline_of_object(end: RecordEnd, checksum_at: Callable[[int], int | None]) -> Outline:
+    """Outline an archived run or checkpoint, for the seqs that it covers. Only a record's end has a checksum."""
+    return Outline(end, in_log=lambda position: checksum_at(position.seq) == position.checksum)

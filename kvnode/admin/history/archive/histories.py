@@ -18,7 +18,7 @@ from kvnode.admin.errors import Refusal
 from kvnode.admin.history.archive.catalog import Catalog
 from kvnode.admin.history.archive.folder import Folder, UnusableError
 from kvnode.admin.history.archive.names import Base, Point, Run
-from kvnode.admin.history.relation import Relation, outline_of_object, relate
+from kvnode.admin.history.relation import Outline, Relation, outline_of_object, relate
 from kvnode.log.mark import RecordEnd
 
 OVERLAPS_MAX = 16
@@ -41,7 +41,6 @@ class Histories:
 
     def __init__(self, folder: Folder, found: Catalog) -> None:
         self._folder, self._found = folder, found
-        self._outline = partial(outline_of_object, folder)
         self._gap_ends = {marker.last_seq for marker in found.skip_markers}
 
     # Detecting
@@ -151,6 +150,10 @@ class Histories:
             flags.append(earlier_seq < previous_seq == first_seq - 1 and previous_seq not in self._gap_ends)
             previous_seq, earlier_seq = last_seq, max(earlier_seq, previous_seq)
         return flags
+
+    def _outline(self, stored: Run | Base) -> Outline:
+        seq, checksum = self._folder.end_of(stored)
+        return outline_of_object(RecordEnd(seq, 0, checksum), partial(self._folder.checksum_at, stored))
 
     def _has(self, stored: Run | Base, point: Point) -> bool:
         with suppress(UnusableError):

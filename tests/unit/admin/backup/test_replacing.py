@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 from pathlib import Path
 
 import msgpack
 import pytest
 
 from kvnode.cli.common import warn
+from kvnode.log.checkpoint import checkpoint_path
 from kvnode.log.files import RealFiles
 from kvnode.log.record import frame
 from tests.support.cli.running import NEW, done, refused, run
@@ -27,9 +29,9 @@ def _own_directory(tmp_path, monkeypatch):
     warn.cache_clear()
 
 
-def write(*entries, to="A"):
+def write(*entries, to="A", term=1):
     log = open_or_make(Path(to))
-    append(log, *entries)
+    append(log, *entries, term=term)
     log.close()
 
 
@@ -142,3 +144,40 @@ def test_the_file_exists_at_every_step(monkeypatch, has_links):
         monkeypatch.setattr(os, "link", unsupported)
     assert back_up() != first == PREVIOUS.read_bytes()
     assert PREVIOUS.stat().st_mode == FILE.stat().st_mode
+
+
+@both_kinds
+@pytest.mark.parametrize("clones_kind", [[], ["--with-log"]])
+def test_the_directory_of_a_clone_needs_replace(kind, clones_kind):
+    write(OURS)
+    shutil.copytree("A", "clone")
+    for _ in range(2):
+        write(SET)
+        write(["NOOP"], SET, to="clone", term=2)
+    first = back_up(*kind)
+    for _ in range(2):
+        assert "another history" in refused("backup", "clone", FILE.name, *clones_kind)
+    assert FILE.read_bytes() == first != back_up("--replace", source="clone")
+
+
+def test_a_backup_whose_uncommitted_end_was_truncated_is_replaced_but_kept():
+    write(OURS)
+    shutil.copytree("A", "successor")
+    write(SET)
+    first = back_up("--with-log")
+    for _ in range(3):
+        write(["NOOP"], SET, to="successor", term=2)
+        back_up("--with-log", source="successor")
+    assert Path("nightly.earlier-term").read_bytes() == first
+
+
+def test_a_directory_that_has_only_a_checkpoint_cannot_be_compared():
+    write(OURS, SET)
+    first = back_up()
+    write(SET)
+    done("backup", "A", "later")
+    for segment in Path("A").glob("*.log"):
+        segment.unlink()
+    checkpoint_path(Path("A"), 3).parent.mkdir()
+    shutil.copy("later", checkpoint_path(Path("A"), 3))
+    assert back_up() != first == Path("nightly.unconfirmed").read_bytes()

@@ -5,8 +5,10 @@ import shutil
 
 import pytest
 
+from kvnode.admin.history.relation import Outline
 from kvnode.admin.restore import newer_writes
-from tests.support.cli.small_logs import make, tree
+from kvnode.log.mark import RecordEnd
+from tests.support.cli.small_logs import append, make, open_or_make, tree
 
 
 def archive_all(site):
@@ -183,3 +185,12 @@ def test_a_server_reports_its_writes_although_the_clones_log_is_longer(site, has
     site.cluster.crash(*"ABC")
     site.run("restore ../archive")
     assert f"(seq 1 to {seq})" in site.restore_servers("A")
+
+
+def test_a_deposed_leaders_longer_log_is_not_taken_for_a_clones(tmp_path):
+    log = open_or_make(tmp_path)
+    for term in (1, 2, 2):
+        append(log, ["SET", b"k", b"v"], term=term)
+    log.close()
+    writes = newer_writes.in_directory(tmp_path, Outline(RecordEnd(9, 1, 0)), ())
+    assert (writes.first_seq, writes.count, writes.continues_source) == (2, 2, True)
