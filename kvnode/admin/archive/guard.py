@@ -31,7 +31,9 @@ def check_claims(folder: Folder, upstream: Upstream) -> None:
 
 
 class HistoryGuard:
-    """`is_disputed` says whether clusters with different histories have used the folder. The methods raise Failure."""
+    """Keeps the histories of clones from mixing in one folder.
+
+    `is_disputed` says whether clusters with different histories have used the folder. The methods raise Failure."""
 
     def __init__(self, folder: WritableFolder) -> None:
         self._folder = folder
@@ -54,7 +56,9 @@ class HistoryGuard:
                 raise
 
     def record(self, upstream: Upstream, error: ContradictedError) -> Refusal:
-        """Safety: The folder must keep the contradiction, because the cluster forgets it when it compacts its log."""
+        """Store a conflict in the folder, and return the error for the operator.
+
+        Safety: The folder must keep the contradiction, because the cluster forgets it when it compacts its log."""
         self.is_disputed = True
         found = self._folder.newest(upstream.commit_seq)
         conflict = Conflict(self._last_shared(upstream, found))

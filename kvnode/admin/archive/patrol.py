@@ -8,7 +8,9 @@ from kvnode.admin.history.archive.names import Base, Run
 
 
 class Patrol:
-    """Makes two laps at once: over the whole log, and over the shorter part that the newest state needs."""
+    """Walks through a folder's log, and finds its holes.
+
+    Makes two laps at once: over the whole log, and over the shorter part that the newest state needs."""
 
     def __init__(self, folder: Folder) -> None:
         self._folder = folder
@@ -45,5 +47,5 @@ class Patrol:
 
 
 def _next_seq(window: Catalog) -> int:
-    """Consecutive windows share a run, so that no hole falls between them."""
+    """Return where the next window starts. Consecutive windows share a run, so that no hole falls between them."""
     return max(window.log[-1].first_seq, window.from_seq + 1) if window.has_more and window.log else 0

@@ -147,7 +147,9 @@ class Service:
             )
 
     def _upload(self, archiver: Archiver, *, is_continuous: bool, may_wait: bool = False) -> bool:
-        """An outage of the store is reported too, so that the members keep their log."""
+        """Upload the next run, and report the archive's state.
+
+        An outage of the store is reported too, so that the members keep their log."""
         try:
             is_behind = archiver.upload_run(self._upstream, self._system.now_s(), may_wait=may_wait)
         except UnusableError:

@@ -97,7 +97,9 @@ class Upstream:
         return self._connector.cluster_identity
 
     def _addresses(self) -> list[str]:
-        """Behind a tunnel, a listed address may lead to another cluster."""
+        """Return the addresses at which to look for the cluster.
+
+        Behind a tunnel, a listed address may lead to another cluster."""
         listed = () if self._connector.routes.is_indirect else self._fetcher.addresses
         return list(dict.fromkeys([*self._given_addresses, *map(str, listed)]))
 
@@ -261,7 +263,7 @@ class Upstream:
         return connection
 
     def _ask(self, question: Callable[[ClientPortTransport], T]) -> T:
-        """If no member answers, raise the error that says most about what to do."""
+        """Return the first member's answer. If no member answers, raise the error that says most about what to do."""
         try:
             return self._fetcher.ask(question, is_patient=False)
         except NoMemberLeft as failure:
@@ -279,7 +281,9 @@ class Upstream:
         return self._fetcher.skip_member()
 
     def _move_to_leader(self) -> None:
-        """Another member may be isolated or far behind, so its commit index could stand still."""
+        """Switch to the leader if it can be reached.
+
+        Another member may be isolated or far behind, so its commit index could stand still."""
         info, routes, now_s = self._last_info, self._connector.routes, self.system.now_s()
         if not self._fetcher.is_connected:
             return

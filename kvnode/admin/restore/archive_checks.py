@@ -76,7 +76,9 @@ def _with_problem(report: dict[str, Any], status: str, text: str) -> dict[str, A
 
 
 def archive_warnings(archive: OwnArchive, view: ClusterView, connector: Connector, *, reads: bool) -> list[str]:
-    """The view must have a leader. If it `reads`, this checks the location itself, and not only the archiver's word."""
+    """Return what `kvnode status` warns of the archive.
+
+    The view must have a leader. If it `reads`, this checks the location itself, and not only the archiver's word."""
     # The nodes expect no archiver if they were restored from a state that is older than the archive.
     if view.main.archive_seq is None and (reads or restored_seq(view.main.origin)):
         return [f"{archive.file or VARIABLE} names an archive, but no archiver reports to this cluster. {_START}."]

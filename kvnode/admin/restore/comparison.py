@@ -61,7 +61,9 @@ class Comparison:
     """Collects a warning for each place that cannot be compared."""
 
     def without(self, repeated: NewCluster) -> Comparison:
-        """A repeated restore keeps what its own cluster has written, as long as a member still has that."""
+        """Leave out the places that a repeated restore has created.
+
+        A repeated restore keeps what its own cluster has written, as long as a member still has that."""
         own = {at for at, node in self.answers.items() if node.cluster_id == repeated.id}
         kept = [each for each in self.directories if any(id == repeated.id for id, _ in owners(REAL, each))]
         has_data = kept or any(has_run(self.answers[at]) for at in own)
@@ -93,7 +95,9 @@ class Comparison:
         return [place() for writes, place in findings if writes and writes.continues_source]
 
     def _claims_of(self, source: History) -> dict[int, int]:
-        """A download may end before the entry with its last term's claim, which an undisputed folder has too."""
+        """Return a source's claims, with those of its archive.
+
+        A download may end before the entry with its last term's claim, which an undisputed folder has too."""
         claims = claims_of(source)
         if isinstance(source.path, str) and split_history(source.path)[1] is None:
             with suppress(Failure):
@@ -114,7 +118,7 @@ class Comparison:
             self.unchecked.append(f"the archive may have newer writes, but cannot be compared: {error}")
 
     def _on_members(self, plan: Plan, restored: Outline) -> Iterator[_Finding]:
-        """Of each running cluster, only the node with the most newer writes is named."""
+        """Compare the running members. Of each running cluster, only the node with the most newer writes is named."""
         best: dict[str, tuple[NewerWrites, str]] = {}
         for address, node in sorted(self.answers.items(), key=lambda item: not item[1].claims_to_lead):
             member = MemberLog(self.connector, address, node)

@@ -113,7 +113,9 @@ def in_directory(directory: Path, restored: Outline, lineage: Collection[str]) -
 
 
 def in_archive(archive: ArchiveReader, restored: Outline, commit_seq: int) -> NewerWrites | None:
-    """The archive is of the same cluster. It may differ from the source after that one's `commit_seq`."""
+    """Return an archive's newer writes.
+
+    The archive is of the same cluster. It may differ from the source after that one's `commit_seq`."""
     items = archive.items(min(commit_seq, restored.end.seq) + 1)
     records = (item.record for item in items if not isinstance(item, MissingRange))
     return _among(f"the archive {archive.location}", records, restored.end, archive.catalog.last_seq)

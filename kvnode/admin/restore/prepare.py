@@ -87,7 +87,9 @@ def _plan(request: RestoreRequest, comparison: Comparison) -> Plan:
 
 
 def _same_restore(new: NewCluster, path: Path, lineage: Lineage) -> NewCluster | None:
-    """Safety: With another name, a repeated command would split the members, or take back the writes made since."""
+    """Return the cluster of the last restore file, if this command repeats that restore.
+
+    Safety: With another name, a repeated command would split the members, or take back the writes made since."""
     with suppress(FileNotFoundError, Refusal), path.open("rb") as file:
         last = read_header(file)
         is_same = (last.origin, last.members, last.continues) == (new.origin, new.members, new.continues)

@@ -61,7 +61,9 @@ def swap_in(new: NewCluster, stream: IO[bytes], id: str, directory: Path, switch
 
 
 def _moved_directories(place: Path, new: NewCluster) -> list[Path]:
-    """An interrupted restore has left the old data under its own name, and another restore may take over."""
+    """Return the data directories that earlier restores have moved away.
+
+    An interrupted restore has left the old data under its own name, and another restore may take over."""
     found = []
     for kept in sorted(place.parent.glob(f"{glob.escape(place.name)}.before-*")):
         with suppress(BadRecord, LogError, OSError):
@@ -81,7 +83,9 @@ def _former_identities(*directories: Path) -> tuple[str, ...]:
 
 
 def _left_out(kept: Path, place: Path, new: NewCluster) -> str:
-    """The old cluster may have served since the restore was prepared, or this member did not answer then."""
+    """Describe the writes in the old directory that the restore leaves out.
+
+    The old cluster may have served since the restore was prepared, or this member did not answer then."""
     restored = Outline(
         restored_end(new.origin),
         new.source_id,
@@ -116,7 +120,9 @@ def swap_back(new: NewCluster, id: str, directory: Path, revert_settings: Callab
 
 
 def refuse_undo_after_use(new: NewCluster, id: str, directory: Path) -> None:
-    """Safety: Only a directory that has nothing but the contents of the restore file may be deleted."""
+    """Raise Refusal if the restored member has run.
+
+    Safety: Only a directory that has nothing but the contents of the restore file may be deleted."""
     found = _cluster_of(directory, id, new)
     if found == new.id and (_was_started_empty(directory, new) or scan_directory(REAL, directory).known_seq > new.seq):
         raise too_late_to_undo(new)
@@ -180,7 +186,9 @@ def _was_started_empty(directory: Path, new: NewCluster) -> bool:
 
 
 def _refuse_later_entries(directory: Path, new: NewCluster) -> None:
-    """Safety: The quorum may have returned and acknowledged writes since the survivors were read."""
+    """Raise Refusal if a survivor has more than was restored from it.
+
+    Safety: The quorum may have returned and acknowledged writes since the survivors were read."""
     with suppress(NoStateError):
         end = scan_directory(REAL, directory).end
         if (end.term, end.seq) > (new.term, new.seq):

@@ -195,7 +195,9 @@ class Catalog:
 
 
 def _longest_first(runs: Iterable[Run]) -> Iterator[Run]:
-    """A listing sorts runs only by their first seqs, because the other numbers are not padded."""
+    """Order the runs that have the same first seq.
+
+    A listing sorts runs only by their first seqs, because the other numbers are not padded."""
     for _, group in groupby(runs, key=lambda run: run.first_seq):
         yield from sorted(group, key=lambda run: (-run.last_seq, run.checksum))
 

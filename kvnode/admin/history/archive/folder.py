@@ -146,7 +146,7 @@ class Folder:
         return batch
 
     def read_runs(self, runs: Iterable[Run]) -> Iterator[tuple[Run, Batch]]:
-        """Read ahead, because an hour has thousands of runs until they are merged."""
+        """Yield each run with its records. Read ahead, because an hour has thousands of runs until they are merged."""
         ahead: deque[tuple[Run, Future[Batch]]] = deque()
         for run in runs:
             ahead.append((run, self._system.in_background(partial(self.read_run, run))))
@@ -209,7 +209,9 @@ class Folder:
 
 
 def _settled(attempt: Callable[[], Catalog], *, needs_base: bool = True) -> Catalog:
-    """During a merge, a listing can lack both the old runs and the new one, so a loss must be seen twice."""
+    """Repeat a listing until it can be trusted.
+
+    During a merge, a listing can lack both the old runs and the new one, so a loss must be seen twice."""
     seen = None
     while True:
         found = attempt()

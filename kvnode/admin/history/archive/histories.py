@@ -46,7 +46,9 @@ class Histories:
     # Detecting
 
     def are_several(self, overlaps_max: int | None = OVERLAPS_MAX) -> bool:
-        """Release 0.5.0 recorded no conflicts, so the objects are compared too."""
+        """Whether the folder has more than one history.
+
+        Release 0.5.0 recorded no conflicts, so the objects are compared too."""
         if self._found.conflicts or self._has_late_run_in_gap():
             return True
         for one, other in islice(self._overlaps(), overlaps_max):
@@ -88,7 +90,9 @@ class Histories:
         return [self._found.usable_runs[index] for index in self._found.indexes_with(seq)]
 
     def _bases_at(self, seq: int) -> list[Base]:
-        """Any other checkpoint than the one after a gap was uploaded after the run that has its seq."""
+        """Return the checkpoints that follow a gap at `seq`.
+
+        Any other checkpoint than the one after a gap was uploaded after the run that has its seq."""
         return [base for base in self._found.bases if base.seq == seq] if seq in self._gap_ends else []
 
     # Separating

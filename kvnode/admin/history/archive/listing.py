@@ -56,7 +56,9 @@ class Listing:
         return window
 
     def _search_end(self, first: Window, near_seq: int, is_enough: Callable[[list[Listed]], object]) -> Window:
-        """A store lists only forward, so this takes growing steps from `near_seq`, and then bisects."""
+        """Find the last objects.
+
+        A store lists only forward, so this takes growing steps from `near_seq`, and then bisects."""
         sample = first.objects[-PROBE_OBJECTS // 2 :]
         step = leading_seq(sample[-1]) - leading_seq(sample[0]) + 1
         too_early, too_late = first.from_seq, None

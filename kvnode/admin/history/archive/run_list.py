@@ -64,7 +64,7 @@ class RunList(Sequence[Run]):
         return bisect_right(self._rows, seq, key=self._columns[0].__getitem__)
 
     def count_ending_by(self, seq: int) -> int:
-        """The last seqs must ascend too."""
+        """Count the runs that end at `seq` or earlier. The last seqs must ascend too."""
         return bisect_right(self._rows, seq, key=self._columns[1].__getitem__)
 
     def starting_by(self, seq: int) -> RunList:

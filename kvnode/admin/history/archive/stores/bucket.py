@@ -38,7 +38,7 @@ _CLIENTS: dict[str, type[Client]] = {"s3": S3Store, "gs": GCSStore, "az": AzureS
 
 
 class BucketStore:
-    """A `Store`. It retries a request only briefly, so that the caller soon learns of an outage."""
+    """A `Store` in a bucket. It retries a request only briefly, so that the caller soon learns of an outage."""
 
     def __init__(self, scheme: str, bucket: str, prefix: str, service: Service, timeout_s: float) -> None:
         self.location = f"{scheme}://{bucket}/{prefix}".rstrip("/")
@@ -111,7 +111,9 @@ class BucketStore:
             yield from self._pages(folder, AFTER_SLASH)
 
     def _folders_after_stray_keys(self) -> list[str]:
-        """Only a listing of objects can start at an offset, so this jumps from each page to the next folder."""
+        """List the folders of a bucket that has stray keys.
+
+        Only a listing of objects can start at an offset, so this jumps from each page to the next folder."""
         folders, offset = set(), AFTER_SLASH
         while listed := next(self._client.list(offset=offset, chunk_size=PAGE_OBJECTS), None):
             for each in listed:
@@ -141,7 +143,9 @@ class BucketStore:
         return is_new
 
     def _upload(self, name: str, data: bytes, silence_s: float) -> bool:
-        """Object Lock requires a checksum header, which some services reject. It is sent once it proves necessary."""
+        """Upload one object.
+
+        Object Lock requires a checksum header, which some services reject. It is sent once it proves necessary."""
         checksums = self._sends_checksums
         try:
             return self._put(self._client_with(silence_s, checksums=checksums), name, data)
@@ -203,7 +207,9 @@ class BucketStore:
             )
 
     def _request(self, action: str, work: Callable[[], T]) -> T:
-        """obstore does not return for a signal, so it runs in another thread."""
+        """Make one request, and translate its errors.
+
+        obstore does not return for a signal, so it runs in another thread."""
         with self._explained(action):
             return in_background(work).result()
 

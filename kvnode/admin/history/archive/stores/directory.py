@@ -23,7 +23,7 @@ _MISTAKES = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR, errno.EISDIR
 
 
 class DirectoryStore:
-    """A `Store`. The first write creates the directory, but not its parent. Symbolic links are followed."""
+    """A `Store` in a directory. The first write creates that, but not its parent. Symbolic links are followed."""
 
     def __init__(self, path: Path) -> None:
         self.location = str(path)
@@ -105,7 +105,9 @@ class DirectoryStore:
 
 
 def _entries(folder: Path) -> Iterator[os.DirEntry[str]]:
-    """Unlike `Path.glob` and `Path.iterdir`, this does not hold all entries in memory."""
+    """Yield the entries of a folder.
+
+    Unlike `Path.glob` and `Path.iterdir`, this does not hold all entries in memory."""
     with suppress(FileNotFoundError), os.scandir(folder) as entries:
         yield from entries
 

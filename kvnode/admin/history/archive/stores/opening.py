@@ -21,12 +21,14 @@ _URL = re.compile(r"\s*([\w+.@-]+:/|(s3|gs|az)(:|;?//))", re.IGNORECASE)
 
 
 def is_url(text: str) -> bool:
-    """A mistyped URL such as `s3:/bucket` counts too, so that it never becomes a directory on the local disk."""
+    """Whether a location is meant as a URL.
+
+    A mistyped URL such as `s3:/bucket` counts too, so that it never becomes a directory on the local disk."""
     return _URL.match(text) is not None
 
 
 def open_store(text: str, variables: Mapping[str, str] | None = None, *, timeout_s: float = TIMEOUT_S) -> Store:
-    """Raises StoreRefusal. The store itself is not contacted or changed.
+    """Return the store at a location. Raises StoreRefusal. The store itself is not contacted or changed.
 
     `variables` replaces the environment. `timeout_s` applies unless the operator has set TIMEOUT_VARIABLE there."""
     if not text.strip():
