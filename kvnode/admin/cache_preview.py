@@ -61,7 +61,9 @@ def may_widen(changes: Mapping[str, str]) -> bool:
 
 
 def coverage_of(cluster: LiveCluster, changes: Mapping[str, str], show: Callable[[str], None]) -> Coverage:
-    """Raises Refusal if a value is invalid, and Failure if the cluster is not available."""
+    """Count the keys that would be cache keys after `changes` to the settings.
+
+    Raises Refusal if a value is invalid, and Failure if the cluster is not available."""
     found = cluster.retrier.repeat(lambda: _count(cluster, changes, show), PATIENCE_S)
     leader = cluster.state().leader.node
     old = CacheRules(
@@ -78,7 +80,9 @@ def coverage_of(cluster: LiveCluster, changes: Mapping[str, str], show: Callable
 
 
 def _count(cluster: LiveCluster, changes: Mapping[str, str], show: Callable[[str], None]) -> Coverage:
-    """A cursor is valid only at its node, so each attempt holds one connection and starts over."""
+    """Make one attempt to count the cache keys.
+
+    A cursor is valid only at its node, so each attempt holds one connection and starts over."""
     state = cluster.state()
     if state.view.cluster_version < versions.EVICTION:
         raise Refusal(NO_EVICTION_YET)
@@ -106,7 +110,9 @@ def _count(cluster: LiveCluster, changes: Mapping[str, str], show: Callable[[str
 
 
 def _connect(cluster: LiveCluster, state: LeaderState) -> Connection:
-    """Prefer the leader, whose data is current. A tunnel may lead only to one of its followers."""
+    """Connect to the member that will count the keys.
+
+    Prefer the leader, whose data is current. A tunnel may lead only to one of its followers."""
     leader = state.leader.node
     followers = [id for id, info in state.infos.items() if id != leader and info.leader == leader]
     *preferred, last = (state.addresses[id] for id in (leader, *followers))

@@ -10,7 +10,9 @@ from kvnode.membership import VERB, Membership
 
 
 def last_membership(entries: Iterable[Any]) -> Membership | None:
-    """A valid checksum does not imply a well-formed entry, so malformed ones are skipped."""
+    """Return the membership of the last MEMBERS entry, if there is one.
+
+    A valid checksum does not imply a well-formed entry, so malformed ones are skipped."""
     found = None
     for entry in entries:
         if isinstance(entry, list | tuple) and len(entry) > 1 and entry[0] == VERB and type(entry[1]) is int:

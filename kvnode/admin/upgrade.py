@@ -41,7 +41,9 @@ def begin(cluster: LiveCluster, root: Path | None) -> str:
 
 
 def _begin_in_files(state: LeaderState, root: Path | None) -> str:
-    """Such a cluster cannot log the hold. Each member reads it from its file when it starts with the new release."""
+    """Hold the version in the config files, for a cluster that is too old to log the hold.
+
+    Each member reads it from its file when it starts with the new release."""
     version = state.view.cluster_version
     files = _write_hold(root, state.roster, version) if root else []
     upgraded = [node for node in state.view.nodes if node.cluster_version_supported > version]
@@ -89,7 +91,9 @@ def _write_hold(root: Path, roster: Roster, version: int | None) -> list[Path]:
 
 
 def finish(cluster: LiveCluster, root: Path | None, warn: Callable[[str], None]) -> str:
-    """Safety: The hold ends only after the version has risen, so a failed attempt leaves the way back open."""
+    """Raise the cluster version, end the hold, and return what was done.
+
+    Safety: The hold ends only after the version has risen, so a failed attempt leaves the way back open."""
     before = cluster.state().view.cluster_version
     state = _raise_version(cluster)
     if was_held := HOLD in state.leader.cluster_settings:
@@ -106,7 +110,9 @@ def finish(cluster: LiveCluster, root: Path | None, warn: Callable[[str], None])
 
 
 def _raise_version(cluster: LiveCluster) -> LeaderState:
-    """The leader decides who is down, because this machine may not reach every member."""
+    """Ask the leader to raise the cluster version, and wait until it has.
+
+    The leader decides who is down, because this machine may not reach every member."""
     outcome = "The cluster version has not changed"
     for _ in cluster.retrier.polls(PATIENCE_S):
         state = cluster.state()

@@ -47,7 +47,9 @@ def report_usage(connector: Connector, overview: Overview, interval_s: float, ti
 
 
 def _preference(overview: Overview, member: Answer) -> tuple[bool, bool, int, bool]:
-    """Prefer a member that this machine reaches and that is current. Among those, spare the leader."""
+    """Return the key by which the members to ask are sorted.
+
+    Prefer a member that this machine reaches and that is current. Among those, spare the leader."""
     has_problem = bool(overview.view.state_of(member))
     seq = member.info.applied_seq if has_problem else 0
     return bool(member.info.via), has_problem, -seq, member.id == overview.leader

@@ -50,7 +50,7 @@ class Profile:
 def read_profile(
     cluster: LiveCluster, user: str | None, warn: Callable[[str], None], process: Process = "other"
 ) -> Profile:
-    """One member that answers is enough. Raises Failure."""
+    """Ask the cluster for its profile. One member that answers is enough. Raises Failure."""
     roster, view = cluster.look()
     if view.best_informed is None:
         raise Failure("no current member answers; check `kvnode status`")
@@ -103,7 +103,9 @@ def _assumed_settings(connector: Connector, address: str) -> dict[str, Any]:
 
 
 def _choose_user(connector: Connector, address: str, user: str | None, warn: Callable[[str], None]) -> str | None:
-    """An admin's own name is chosen only if the cluster has no other user."""
+    """Return the user that the application logs in as.
+
+    An admin's own name is chosen only if the cluster has no other user."""
     if connector.is_anonymous and not user:
         return None
     users = _ask(connector, address, "ACL", "USERS")

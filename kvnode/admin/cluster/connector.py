@@ -95,7 +95,9 @@ class Connector:
     def execute(
         self, address: str, request: Request[T], timeout: float, *, any_member: bool = False, but: str = ""
     ) -> T:
-        """`timeout` is in seconds, for each way that is tried. Raises Denied, or KVError for any other failure.
+        """Send a request, and return its reply.
+
+        `timeout` is in seconds, for each way that is tried. Raises Denied, or KVError for any other failure.
 
         With `any_member`, the request concerns the whole cluster, so it may go to any member `but` that one."""
         if address in self.routes.ids:
@@ -133,7 +135,9 @@ class Connector:
     # Reaching a member
 
     def _member_info(self, address: str, sections: str, timeout: float) -> NodeInfo:
-        """Try the more promising way first. If both fail, report what the listed address gave, as without a relay."""
+        """Ask a member for its INFO, directly or through another member.
+
+        Try the more promising way first. If both fail, report what the listed address gave, as without a relay."""
         routes, id, why_not_relayed = self.routes, self.routes.ids[address], ""
         if not routes.is_direct(address):
             try:

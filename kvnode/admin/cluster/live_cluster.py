@@ -97,7 +97,9 @@ class LiveCluster:
         return roster, replace(view, answers=members)
 
     def _report_strangers(self, view: ClusterView) -> None:
-        """Raise OtherCluster. Only the removal of a member whose address another cluster has taken may continue."""
+        """Raise OtherCluster if an address leads to another cluster.
+
+        Only the removal of a member whose address another cluster has taken may continue."""
         strangers = view.strangers
         if strangers.keys() <= self._reported:
             return

@@ -100,7 +100,9 @@ class Survey:
         return ClusterView.of(self._answers, self._pinned, by_majority=self._for_overview)
 
     def _set_outsiders_aside(self, view: ClusterView) -> None:
-        """Safety: A node without an identity is no stranger, but must not stand in for the member that has its id."""
+        """Move the answers of nodes that do not belong to the roster to `outsiders`.
+
+        Safety: A node without an identity is no stranger, but must not stand in for the member that has its id."""
         for at, answer in enumerate(view.answers):
             is_expected = answer.expected_id or answer.address == view.roster.addresses.get(answer.id)
             if answer.is_up and not is_expected and (reason := why_foreign(answer.info, view.roster)):
@@ -163,7 +165,9 @@ class Survey:
         return Answer(address, info, expected_id=id) if info.is_ready else Answer(address, NO_INFO, NOT_A_KVNODE, id)
 
     def _with_listed_address(self, answer: Answer) -> Answer:
-        """A seed may be a load balancer, whereas the connector routes a listed address to that very member."""
+        """Give a seed's answer the listed address of the member that answered.
+
+        A seed may be a load balancer, whereas the connector routes a listed address to that very member."""
         if answer.is_up and not answer.expected_id:
             return replace(answer, address=self._routes.address_of(answer.id, answer.address))
         return answer

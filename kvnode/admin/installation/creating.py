@@ -119,7 +119,9 @@ def configure(
 
 
 def _http_addresses(first: str, members: Sequence[Member]) -> dict[str, str]:
-    """Every member gets the same address, except that members on the same machine get consecutive ports."""
+    """Return each member's HTTP address.
+
+    Every member gets the same address, except that members on the same machine get consecutive ports."""
     if not first:
         return {}
     host, port = parse_address(first)
@@ -200,12 +202,14 @@ def _config_file(config: Config) -> bytes:
 
 
 def member_text(member: Member) -> str:
-    """Leave out a default peer port, so that it follows the client port when someone edits that."""
+    """Format a member for a `cluster` setting.
+
+    Leave out a default peer port, so that it follows the client port when someone edits that."""
     return str(member).removesuffix(f"/{member.client_port + PEER_PORT_OFFSET}")
 
 
 def _toml(text: str) -> str:
-    """For printable text, a JSON string is also a TOML string."""
+    """Quote text for TOML. For printable text, a JSON string is also a TOML string."""
     return json.dumps(text, ensure_ascii=False)
 
 

@@ -31,7 +31,7 @@ def with_settings(text: str, values: Mapping[str, str]) -> str:
 
 
 def listed_members(text: str) -> dict[str, Member]:
-    """Raises ConfigError too."""
+    """Return the members in the `cluster` setting, by id. Raises ConfigError too."""
     value = tomllib.loads(text).get("cluster", "")
     listed = ",".join(f"{id}={address}" for id, address in value.items()) if isinstance(value, dict) else str(value)
     return {member.id: member for member in parse_members(listed)}

@@ -35,12 +35,14 @@ def next_steps(out: Path, configs: Sequence[Config]) -> bytes:
 
 
 def has_own_servers(members: Sequence[Member]) -> bool:
-    """push.sh and the unit set up one member per server."""
+    """Whether each member has a server to itself. push.sh and the unit set up one member per server."""
     return len({machine_of(member.host) for member in members} - {"localhost"}) == len(members)
 
 
 def push_command(root: Path, ids: Sequence[str] = ()) -> str:
-    """A script that the operator wrote must run in its own directory."""
+    """Return the command that runs push.sh for `ids`, or for all members.
+
+    A script that the operator wrote must run in its own directory."""
     command = " ".join(["sh", PUSH_SCRIPT, *ids])
     return command if root == Path() else f"(cd {shell_path(root)} && {command})"
 
@@ -85,5 +87,7 @@ def _http_steps(out: Path, config: Config) -> list[str]:
 
 
 def shell_path(path: Path) -> str:
-    """Without `./`, scp would take a leading dash for an option, and a colon for the end of a hostname."""
+    """Quote a path for a shell.
+
+    Without `./`, scp would take a leading dash for an option, and a colon for the end of a hostname."""
     return shlex.quote(str(path) if path.is_absolute() else f"./{path}")

@@ -77,7 +77,9 @@ def read_summaries(path: Path) -> Sequence[Summary]:
 
 
 def _check_trust(ca: Credential, folder: Path) -> None:
-    """Safety: A node is cut off if it uses a certificate before the members trust its CA."""
+    """Raise Refusal if the folder's CA file lacks `ca`.
+
+    Safety: A node is cut off if it uses a certificate before the members trust its CA."""
     path = folder / CA_CERT
     if os.path.lexists(path):
         with _refusing(f"cannot read {path}"):

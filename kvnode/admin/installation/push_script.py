@@ -62,7 +62,9 @@ def _is_released(script: Path) -> bool:
 
 
 def _is_from_old_manual(script: Path) -> bool:
-    """The hosts must be the members' own, and not aliases for SSH."""
+    """Whether the script is the one in the manual of release 0.4.0.
+
+    The hosts must be the members' own, and not aliases for SSH."""
     try:
         lines = [line.strip() for line in decode_file(script.read_bytes()).splitlines()]
         copies = [re.fullmatch(_COPY_FOLDER, line) for line in lines if line[:1] not in "#" and line != _COPY_USERS]
@@ -76,7 +78,7 @@ def _is_own_host(folder: Path, host: str) -> bool:
 
 
 def _data_directory(root: Path) -> Path:
-    """`load` would expand ~ for the user on this machine."""
+    """Return a member's data directory as its file spells it. `load` would expand ~ for the user on this machine."""
     for folder in Layout(root).nodes():
         with suppress(OSError, ValueError):
             return Path(str(tomllib.loads(decode_file(folder.config.read_bytes())).get("data", "")))

@@ -63,7 +63,9 @@ def hide_from_git(folder: Path, created: list[Path] | None = None) -> None:
 
 
 def refuse_existing(paths: Collection[Path]) -> None:
-    """Safety: An overwritten key or password cannot be recovered, and a running cluster may depend on it."""
+    """Raise Refusal if one of the paths exists.
+
+    Safety: An overwritten key or password cannot be recovered, and a running cluster may depend on it."""
     for path in paths:
         if os.path.lexists(path):
             raise Refusal(f"{path} already exists; nothing was written")

@@ -34,7 +34,9 @@ class Kubectl:
         return json.loads(self.run("get", kind, name, "--ignore-not-found", "--output=json") or "{}")
 
     def write_secret(self, name: str, data: Mapping[str, bytes], version: str) -> str:
-        """Fail unless the Secret still has `version`, which is "" for a new one. Return its new version."""
+        """Create or replace a Secret, and return its new version.
+
+        This fails unless the Secret still has `version`, which is "" for a new one."""
         secret = {
             "apiVersion": "v1",
             "kind": "Secret",

@@ -66,7 +66,7 @@ class PodFolders:
 
     @classmethod
     def read(cls, root: Path) -> PodFolders:
-        """Raises ConfigError or Refusal."""
+        """Read the folders in `root`. Raises ConfigError or Refusal."""
         configs: dict[int, Config] = {}
         layout = Layout(root)
         for folder in layout.node_directories():

@@ -33,7 +33,9 @@ class Pods:
     """The Secrets and the StatefulSet of one cluster, and the folders that they should match."""
 
     def __init__(self, root: Path, say: Callable[[str], None]) -> None:
-        """Raises Refusal unless the folders are valid and belong to the Secret in kubectl's current context."""
+        """Read the folders and the objects in Kubernetes.
+
+        Raises Refusal unless the folders are valid and belong to the Secret in kubectl's current context."""
         self._folders, self._say = PodFolders.read(root), say
         self._restore_file = self._folders.layout.operator.restore_file
         self._wanted = self._folders.secret_data()
@@ -119,19 +121,25 @@ class Pods:
         return new
 
     def _needs_restore(self) -> bool:
-        """Safety: Without the restored data, empty pods would found an empty cluster with the restored one's name."""
+        """Whether the folders describe a cluster that the pods can only get through a restore.
+
+        Safety: Without the restored data, empty pods would found an empty cluster with the restored one's name."""
         if not self._found:
             return self._restore_file.exists()
         return HOLD in self._found or self._names != {self._folders.cluster_name}
 
     def _apply(self, data: Mapping[str, bytes]) -> None:
-        """The version makes the write fail if somebody else has changed the Secret since it was checked."""
+        """Write the Secret, and scale the StatefulSet.
+
+        The version makes the write fail if somebody else has changed the Secret since it was checked."""
         self._version = self._kubectl.write_secret(NAME, data, self._version)
         if self._is_installed:
             self._kubectl.run("scale", f"statefulset/{NAME}", f"--replicas={self._folders.replicas}")
 
     def _push_archiver(self) -> None:
-        """The archiver reads its files only at its start. An annotation restarts it once for each version of them."""
+        """Write the archiver's Secret.
+
+        The archiver reads its files only at its start. An annotation restarts it once for each version of them."""
         if missing := [path for path in self._folders.archiver_needs() if path.name not in self._archiver_files]:
             if self._archiver_files:
                 name = missing[0].relative_to(self._folders.layout.root)
@@ -153,7 +161,9 @@ class Pods:
             )
 
     def _replace_pods(self) -> None:
-        """Wait by UID, because the StatefulSet recreates the pods under the same names."""
+        """Delete the pods, and wait until they are gone.
+
+        They are told apart by UID, because the StatefulSet recreates them under the same names."""
         pods = "pods", f"--selector=app.kubernetes.io/name={NAME}"
 
         def uids() -> set[str]:
@@ -180,7 +190,7 @@ class Pods:
 
 
 def _certificates(data: Mapping[str, bytes]) -> set[bytes]:
-    """The file has two while the CA is being changed."""
+    """Return the CA certificates in a Secret's data. The file has two while the CA is being changed."""
     return set(re.findall(rb"BEGINCERTIFICATE-+([^-]+)", b"".join(data.get(CA_CERT, b"").split())))
 
 

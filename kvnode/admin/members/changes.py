@@ -174,7 +174,9 @@ class MemberSteps:
             )
 
     def _is_far(self, state: LeaderState) -> bool:
-        """Through a tunnel, a node can be asked only once it is the learner. A wrong address must be correctable."""
+        """Whether the new node is to be added without asking it first.
+
+        Through a tunnel, a node can be asked only once it is the learner. A wrong address must be correctable."""
         is_relayed = any(info.via for info in state.infos.values())
         return (self.cluster.connector.routes.is_indirect or is_relayed) and checks.can_replace(state)
 
@@ -199,7 +201,9 @@ class MemberSteps:
             self._wait_for_promotion(state.roster.learner, old)
 
     def _wait_for_promotion(self, id: str, old: str) -> None:
-        """Admission waits for every voter, so a dead `old` is removed as soon as the learner has caught up."""
+        """Wait until the learner `id` votes.
+
+        Admission waits for every voter, so a dead `old` is removed as soon as the learner has caught up."""
         state = self.cluster.state()
         dead, first_seq = set(state.down), state.leader.oldest_seq - 1
         give_up_s = self._now_s() + PATIENCE_S

@@ -107,7 +107,9 @@ def why_join_is_needed(state: LeaderState) -> str:
 
 
 def check_resolves(connector: Connector, new: Member) -> None:
-    """A separate peer host is not checked, because it may be a name that only the members can resolve."""
+    """Raise Refusal if the new member's host does not resolve.
+
+    A separate peer host is not checked, because it may be a name that only the members can resolve."""
     try:
         connector.system.look_up(new.host).result()
     except OSError as error:

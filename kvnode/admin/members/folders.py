@@ -123,7 +123,9 @@ class Folders:
         self._retire(former, own)
 
     def _rotation_steps(self, own: Sequence[Config], removed: str) -> str:
-        """The machine may have the password even if the folder here has not, because push.sh deletes nothing."""
+        """Say how to rotate the admin's password, which a removed member has.
+
+        The machine may have the password even if the folder here has not, because push.sh deletes nothing."""
         operator = self._layout.operator
         master, name = operator.users, operator.password.name
         users, password = shell_path(master), shell_path(operator.password)
@@ -199,7 +201,9 @@ class Folders:
         return _read(newest)
 
     def _issue(self, own: Sequence[Config], new: Member) -> None:
-        """The certificate also gets the hosts that all others share, such as the name of a load balancer."""
+        """Issue the new node's certificate, unless it has one for its hosts.
+
+        The certificate also gets the hosts that all others share, such as the name of a load balancer."""
         folder, hosts = self._folder(new.id), [new.host, new.peer_host, *self.hosts]
         if {host.lower() for host in hosts} <= _certified_hosts(folder):
             return
@@ -243,7 +247,7 @@ class Folders:
         return self._edit_script(partial(editing.without_push, id=id, prefix=prefix), advice)
 
     def _edit_script(self, edit: Callable[[str], str], advice: str) -> list[Path]:
-        """Only a push.sh that the operator wrote has a line for each member."""
+        """Edit a custom push.sh. Only a push.sh that the operator wrote has a line for each member."""
         script = self._layout.push_script
         return self._edit(script, lambda text: text if push_script.finds_folders(text) else edit(text), advice)
 
@@ -263,7 +267,9 @@ class Folders:
         return [path]
 
     def _retire(self, former: Sequence[Config], staying: Sequence[Config]) -> None:
-        """Commands for `node-*` must no longer renew their certificates or give them new passwords."""
+        """Rename the folders of former members.
+
+        Commands for `node-*` must no longer renew their certificates or give them new passwords."""
         for config in former:
             self._rename(self._folder(config.id).path, self._layout.unused_removed_path(config.id))
         if former:
@@ -295,7 +301,9 @@ class Folders:
 
 
 def _of_members(configs: dict[str, Config], roster: Roster) -> list[Config]:
-    """Safety: The folder of another cluster must not get this one's `join`."""
+    """Return the settings of those folders that belong to the roster's members.
+
+    Safety: The folder of another cluster must not get this one's `join`."""
     own = [configs[member.id] for member in members_of(roster) if member.id in configs]
     return [each for each in own if id_of(each) == roster.cluster_id]
 
@@ -331,7 +339,9 @@ def _own_settings(others: Sequence[Config], new: Member, data: str) -> dict[str,
 
 
 def _same_memory_limit(model: Config, new: Member, members: Sequence[Member]) -> dict[str, str]:
-    """`auto` divides this machine among the members in a node's own list, which only the new folder has in full."""
+    """Return the setting that gives the new node the memory limit of `model`, if it needs one.
+
+    `auto` divides this machine among the members in a node's own list, which only the new folder has in full."""
     is_local = is_loopback(model.me.peer_host) and is_loopback(new.peer_host)
     if is_local and model.maxmemory == auto_maxmemory(model.members, model.id) != auto_maxmemory(members, new.id):
         return {"maxmemory": f"{model.maxmemory // MIB}MiB"}
@@ -343,7 +353,9 @@ def _certified_hosts(folder: NodeFolder) -> set[str]:
 
 
 def _encode_like(path: Path, text: str) -> bytes:
-    """Keep a config file's Windows line endings. A shell script does not work with them."""
+    """Encode the new text of a file.
+
+    A config file keeps its Windows line endings. A shell script does not work with them."""
     return (text.replace("\n", "\r\n") if path.name == CONFIG and b"\r\n" in _read(path) else text).encode()
 
 

@@ -38,7 +38,7 @@ def _restore_point(info: NodeInfo) -> tuple[int, int] | None:
 
 
 def _cursor_seq(info: NodeInfo) -> int:
-    """A cursor names the last entry that its reader has seen."""
+    """Return the oldest CHANGES cursor that a member serves. A cursor names the last entry that its reader has seen."""
     return info.oldest_seq - 1
 
 

@@ -26,7 +26,9 @@ class LocalMembers:
 
 
 def find_local_members(data: Path, given: Sequence[Member], *, is_default: bool = False) -> LocalMembers:
-    """A member that was added is started if its directory is in `data` and is not in use.
+    """Find the current members in the directories under `data`.
+
+    A member that was added is started if its directory is in `data` and is not in use.
 
     The `given` addresses override the logged ones, unless they are only the defaults."""
     joined = {id: identity for id, identity in read_identities(data).items() if identity.has_joined}

@@ -1,6 +1,6 @@
 """Restoring a new cluster from archives, backups, copied data directories or the survivors of a lost quorum.
 
-restore.py           plans a restore from its sources (../sources), and restores one member under a chosen name
+restore.py           plans a restore from its sources (../history), and restores one member under a chosen name
 bootstrap.py         creates the data directory
 
 A whole cluster is restored through one file (restore_file.py), so that all members get the same state:

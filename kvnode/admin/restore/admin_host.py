@@ -62,7 +62,9 @@ class AdminHost:
         return self._installation.node(id).config
 
     def _survey(self) -> ClusterView:
-        """The shell's addresses may be from before a change of members, so the folders' own are tried next."""
+        """Ask the running nodes for their state.
+
+        The shell's addresses may be from before a change of members, so the folders' own are tried next."""
         answers: list[Answer] = []
         own = [config.me.client_address for config in self._configs.values()]
         for addresses in self._addresses, [each for each in own if each not in self._addresses]:
@@ -120,7 +122,9 @@ class AdminHost:
         return made
 
     def _choose_members(self, ids: Sequence[str], answers: Mapping[str, NodeInfo]) -> tuple[Member, ...]:
-        """Only a folder's own address is current. A running node knows whether a folder's member was ever added."""
+        """Return the members of the restored cluster.
+
+        Only a folder's own address is current. A running node knows whether a folder's member was ever added."""
         roster = newest_roster(info for info in answers.values() if info.cluster_id in self._lineage.current)
         ids = ids or roster.voters or list(self._configs)
         if unknown := [id for id in ids if id not in self._configs]:

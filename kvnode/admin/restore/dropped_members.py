@@ -25,7 +25,9 @@ TIMEOUT_S = 1.0
 
 
 def dropped_member_warnings(installation: Installation, view: ClusterView, connector: Connector) -> list[str]:
-    """The view must have a leader. Nodes that it shows, or that dial a member, have their own warnings."""
+    """Return a warning if nodes still run at the addresses of former members.
+
+    The view must have a leader. Nodes that it shows, or that dial a member, have their own warnings."""
     if not installation.lineage.earlier:
         return []
     in_use = {_port_of(config.me) for config in installation.configs.values()}
@@ -52,7 +54,9 @@ def _port_of(member: Member) -> tuple[str, int]:
 
 
 def _has_old_node(connector: Connector, current_id: str, address: str) -> bool:
-    """A node that asks for a login has shown a certificate of this installation's CA, which is proof enough.
+    """Whether a node of an earlier cluster runs at the address.
+
+    A node that asks for a login has shown a certificate of this installation's CA, which is proof enough.
 
     Safety: It gets no password. A removed machine keeps a valid certificate, and must not learn a rotated password."""
     link = connector.system.client_link(address, ANONYMOUS, connector.context, TIMEOUT_S)

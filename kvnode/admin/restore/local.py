@@ -56,7 +56,7 @@ class LocalCluster:
         return prepared
 
     def why_confirm(self, new: NewCluster, *, is_resumed: bool = False) -> list[str]:
-        """The operator has stopped this cluster, and so means it."""
+        """Return no reasons to ask, because the operator has stopped this cluster, and so means it."""
         return []
 
     def prepared_cluster(self) -> tuple[NewCluster, Path]:

@@ -33,7 +33,9 @@ class OwnArchive:
 
     @staticmethod
     def find(root: Path | None) -> OwnArchive | None:
-        """The shell's variable overrides operator/archive.env, and an empty one means that there is no archive."""
+        """Return the operator's archive, if there is one.
+
+        The shell's variable overrides operator/archive.env, and an empty one means that there is no archive."""
         file = root and Layout(root).operator.archive_environment
         if VARIABLE not in os.environ:
             return OwnArchive(file, {}) if file and os.path.lexists(file) else None
@@ -45,7 +47,7 @@ class OwnArchive:
         return OwnArchive(None, os.environ)
 
     def open(self) -> Store:
-        """Raises Refusal."""
+        """Open the archive's store. Raises Refusal."""
         variables = _read_variables(self.file) if self.file else self.variables
         return open_store(variables.get(VARIABLE, ""), variables, timeout_s=TIMEOUT_S)
 
@@ -61,7 +63,9 @@ def archived_end(root: Path, identity: str) -> tuple[str, int] | None:
 
 
 def _read_variables(file: Path) -> dict[str, str]:
-    """Safety: The file is a shell script, but is not run, because it may be another user's."""
+    """Return the variables that archive.env sets.
+
+    Safety: The file is a shell script, but is not run, because it may be another user's."""
     try:
         lines = decode_file(file.read_bytes()).splitlines()
         words = [word for word in shlex.split("\n".join(lines), comments=True) if word != "export"]

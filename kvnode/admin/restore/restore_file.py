@@ -76,7 +76,9 @@ class NewCluster:
 
 
 def write_restore_file(path: Path, new: NewCluster, checkpoint: Path) -> None:
-    """Of an earlier file only the header is kept, which is enough to undo that restore too."""
+    """Write the restore file for `new`.
+
+    Of an earlier file only the header is kept, which is enough to undo that restore too."""
     if path.exists():
         replace_durably(REAL, new.kept(path), read_piece(REAL, path, 0, HEADER_BYTES))
     with replacing(REAL, path) as fd, os.fdopen(fd, "wb", closefd=False) as file, checkpoint.open("rb") as state:
@@ -92,7 +94,7 @@ def is_restore_file(path: Path) -> bool:
 
 
 def read_header(stream: IO[bytes]) -> NewCluster:
-    """Raises Refusal or OSError."""
+    """Read the start of a restore file. Raises Refusal or OSError."""
     types = str, str, str, str, int, int, list, str
     try:
         new = NewCluster(*decode_metadata(stream.read(HEADER_BYTES), KIND, types)[: len(fields(NewCluster))])

@@ -24,7 +24,9 @@ from kvnode.log.files import REAL, make_directories
 def apply_to_server(
     stream: IO[bytes], config: Config, file: Path | None, overrides: Mapping[str, object], *, undo: bool
 ) -> list[str]:
-    """`config` was loaded from `file`, and from the options and variables in `overrides`. Return lines to print."""
+    """Apply the restore file in `stream` to one member, or undo that.
+
+    `config` was loaded from `file`, and from the options and variables in `overrides`. Return lines to print."""
     with writing(config.data):
         new = read_header(stream)
         cluster = owner_of(REAL, config.data, config.id, config.member_ids, config.cluster_name, config.join).cluster_id
@@ -61,7 +63,9 @@ def _check_member(new: NewCluster, config: Config, is_known_cluster: bool) -> No
 
 
 def _create_for_owner(config: Config, file: Path, *, is_data_in_file: bool) -> None:
-    """On a new machine, only the owner of the settings, or of the parent directory, shows who runs the node."""
+    """Create a missing data directory for the user who runs the node.
+
+    On a new machine, only the owner of the settings, or of the parent directory, shows who runs the node."""
     data = str(tomllib.loads(decode_file(file.read_bytes())).get("data", "")) if is_data_in_file else "/"
     owner = file.stat().st_uid
     if data.startswith("~/") and os.geteuid() == 0 and owner != 0:

@@ -27,7 +27,7 @@ def with_new_cluster(text: str, new: NewCluster) -> str:
 
 
 def edit_files(edits: Edits, new: NewCluster) -> None:
-    """Change all of the files or none. Raises Failure or OSError."""
+    """Edit the files, all or none, and keep their earlier contents. Raises Failure or OSError."""
     changed, kept = {}, {}
     for path, edit in edits.items():
         before = path.read_bytes()
@@ -45,7 +45,9 @@ def edit_files(edits: Edits, new: NewCluster) -> None:
 
 
 def revert_file(path: Path, new: NewCluster) -> None:
-    """The present contents stay as FILE.undone, because the operator may have edited them since."""
+    """Give a file its contents from before the restore.
+
+    The present contents stay as FILE.undone, because the operator may have edited them since."""
     if (kept := new.kept(path)).exists():
         undone = undone_path(path)
         if (before := kept.read_bytes()) != (now := path.read_bytes()):

@@ -47,7 +47,9 @@ def next_step(installation: Installation, view: ClusterView) -> str:
 
 
 def _unasked_members(installation: Installation, view: ClusterView) -> str:
-    """An interrupted replacement of the only member leaves env.sh with an address that no longer answers."""
+    """Return advice if the folders have members that `kvnode status` did not ask.
+
+    An interrupted replacement of the only member leaves env.sh with an address that no longer answers."""
     own = {config.me.client_address for config in installation.configs.values()}
     unasked = ",".join(sorted(own - {each.address for each in view.answers}))
     if not unasked or not all(each.is_silent and each.address in own for each in view.answers):
@@ -56,7 +58,9 @@ def _unasked_members(installation: Installation, view: ClusterView) -> str:
 
 
 def _undo_step(undone: Sequence[NodeInfo], file: Path, *, can_resume: bool) -> str:
-    """Of an earlier restore, `file` has only the header, with which no further server can be restored."""
+    """Return the next step for nodes whose restore was undone only in the folders.
+
+    Of an earlier restore, `file` has only the header, with which no further server can be restored."""
     resume = f"`kvnode restore {shell_path(file)}`"
     if any(map(has_run, undone)):
         return f"The restore was undone in the folders, but its cluster has run on {_ids(undone)}. Run {resume}."

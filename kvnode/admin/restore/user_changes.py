@@ -13,7 +13,9 @@ _ADD = "kvnode user add NAME RULES --replace --password-file FILE"
 
 
 def lost_user_changes(running: ClusterAcl, settings: Mapping[bytes, bytes]) -> Iterator[str]:
-    """`settings` are those of the restored state."""
+    """Yield a warning for each kind of change that the restore takes back.
+
+    `settings` are those of the restored state."""
     then = {name.removeprefix(USER): rules for name, rules in settings.items() if name.startswith(USER)}
     now = {name: rules_of(user) for name, user in running.users.items() if running.can_remove(name)}
     for names, what, remedy in (

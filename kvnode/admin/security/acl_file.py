@@ -158,7 +158,9 @@ def _read(path: Path) -> bytes | None:
 
 
 def _copy_permissions(source: Path, descriptor: int) -> None:
-    """The node may run as another user, and must still be able to read the file."""
+    """Give a new file the owner and permissions of `source`.
+
+    The node may run as another user, and must still be able to read the file."""
     old, new = source.stat(), os.fstat(descriptor)
     if (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid):
         try:

@@ -61,7 +61,9 @@ class PasswordFile:
                     )
 
     def write(self, password: bytes) -> None:
-        """The old password is kept, because a node accepts no other until it has the new ACL file. Raises Failure."""
+        """Save the password.
+
+        The old password is kept, because a node accepts no other until it has the new ACL file. Raises Failure."""
         if self._old == b"":  # A shell's redirection leaves an empty file that anyone may read.
             with suppress(OSError):
                 self._path.chmod(0o600)

@@ -82,7 +82,9 @@ class ClusterAcl:
         return sorted(id for id, origins in self._origins.items() if origins.get(name) in (b"local", b"both"))
 
     def refuse_local(self, name: bytes, outcome: str = "nothing was changed") -> None:
-        """Safety: A member that has the name in its file would keep the old rights and passwords."""
+        """Raise Refusal if a member has the user in its ACL file.
+
+        Safety: A member that has the name in its file would keep the old rights and passwords."""
         if ids := self.local_at(name):
             who = shlex.quote(os.fsdecode(name))
             advice = "Edit the nodes' ACL file with --acl-file and copy it to them (`sh push.sh`)"

@@ -160,7 +160,9 @@ class UserEditor:
     # Saving
 
     def _pending_password(self, name: bytes, save_as: str | None) -> bytes:
-        """A failed change of a file is rolled back, so it leaves no password behind."""
+        """Return the password that an unfinished change of the user has left, if any.
+
+        A failed change of a file is rolled back, so it leaves no password behind."""
         return b"" if isinstance(self.acl, AclFile) else pending_password(save_as, self.acl, name)
 
     def _save(self, new: User, generated: bytes, save_as: str | None) -> None:

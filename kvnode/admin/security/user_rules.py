@@ -40,11 +40,13 @@ def build_user(name: bytes, rules: list[bytes], old: User | None) -> User:
 
 
 def generate_password() -> bytes:
-    """Hex digits need no escaping in a URL or a shell."""
+    """Return a random password. Hex digits need no escaping in a URL or a shell."""
     return secrets.token_hex(GENERATED_BYTES).encode()
 
 
 def with_password(old: User, password: bytes) -> User:
-    """The new password goes last, even if the user has it already, because `rotate --finish` keeps the last one."""
+    """Add a password to a user.
+
+    The new password goes last, even if the user has it already, because `rotate --finish` keeps the last one."""
     new = hash_password(password)
     return replace(old, hashes=(*(each for each in old.hashes if each != new), new))

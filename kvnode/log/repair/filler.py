@@ -135,7 +135,7 @@ class GapFiller:
         self.drafts[-1].write(record.raw)
 
     def _starts_segment(self, record: Record) -> bool:
-        """A checkpoint is a restore point only if a segment starts right after it."""
+        """Whether the record gets a new draft. A checkpoint is a restore point only if a segment starts after it."""
         draft = self.drafts[-1]
         is_due = draft.size + record.size > self._segment_bytes or record.first_seq - 1 in self._checkpoint_seqs
         return is_due and draft.path.name != segment_name(record.first_seq)
