@@ -18,9 +18,9 @@ from kvnode.admin.errors import Failure, NoAnswer
 from kvnode.admin.history.archive.folder import Folder
 from kvnode.admin.history.archive.histories import Histories
 from kvnode.admin.history.archive.reader import ArchiveReader
+from kvnode.admin.history.member_log import MemberLog
 from kvnode.admin.history.relation import Outline, Relation, foreign_claim, relate
 from kvnode.admin.installation.lineage import Installation
-from kvnode.admin.restore.member_log import MemberLog
 from kvnode.admin.restore.own_archive import VARIABLE, OwnArchive
 from kvnode.config.members import ConfigError
 from kvnode.log.damage import FAILURE, WARNING

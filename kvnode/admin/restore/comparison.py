@@ -20,12 +20,12 @@ from kvnode.admin.history.archive.stores.opening import is_url, open_store
 from kvnode.admin.history.archive.stores.patient import PatientStore
 from kvnode.admin.history.build import Summary
 from kvnode.admin.history.history import History, identity_of
+from kvnode.admin.history.member_log import MemberLog
 from kvnode.admin.history.places import Archive, DataDirectory, Place
 from kvnode.admin.history.relation import Outline, claims_of
 from kvnode.admin.installation.lineage import Lineage
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore import newer_writes
-from kvnode.admin.restore.member_log import MemberLog
 from kvnode.admin.restore.newer_writes import NewerWrites
 from kvnode.admin.restore.own_archive import VARIABLE, OwnArchive
 from kvnode.admin.restore.restore import Plan

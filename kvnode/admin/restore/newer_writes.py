@@ -16,6 +16,7 @@ from kvnode.admin.history.archive.catalog import MissingRange
 from kvnode.admin.history.archive.reader import ArchiveReader
 from kvnode.admin.history.data_dir import scan_directory
 from kvnode.admin.history.history import History
+from kvnode.admin.history.member_log import MemberLog
 from kvnode.admin.history.relation import (
     Outline,
     Relation,
@@ -25,7 +26,6 @@ from kvnode.admin.history.relation import (
     relate,
     source_has,
 )
-from kvnode.admin.restore.member_log import MemberLog
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.identity import restored_end, restored_seq
