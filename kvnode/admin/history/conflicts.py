@@ -13,8 +13,9 @@ from kvnode.admin.history.relation import Relation, may_be_one_cluster, outline_
 
 def choose_source(sources: Sequence[History], new_id: str) -> History:
     """Return the most up-to-date source. Raises Refusal if the sources conflict or the new cluster has the old id."""
-    for one, other in combinations(sources, 2):
-        if not may_be_one_cluster(outline_of(one), outline_of(other)):
+    outlined = [(each, outline_of(each)) for each in sources if len(sources) > 1]
+    for (one, a), (other, b) in combinations(outlined, 2):
+        if not may_be_one_cluster(a, b):
             how = " with the same name: their cluster identities differ" if one.cluster_id == other.cluster_id else ""
             raise Refusal(f"{one.path} and {other.path} belong to different clusters{how}")
     origins = {
