@@ -30,6 +30,11 @@ def restart(site):
     site.cluster.run_until(lambda: site.cluster.leaders)
 
 
+def compact_later(site):
+    site.cluster.run(61_000)  # A member keeps the log that was fetched recently.
+    site.compact()
+
+
 def kept():
     return {path.name: path.read_bytes() for path in Path().glob(f"{FILE}*")}
 
@@ -68,7 +73,7 @@ def test_a_clone_that_has_compacted_its_log_does_not_destroy_the_backup(site, ki
         site.compact()
         assert "does not show that it continues" in back_up(site, kind)
         for _ in range(3):
-            site.write() if restarts else site.compact()
+            site.write() if restarts else compact_later(site)
             back_up(site, kind)
     assert original in kept().values()
 
@@ -93,7 +98,7 @@ def test_nightly_backups_go_on_in_bounded_space(site, kind):
         yesterday = FILE.read_bytes()
         if night % 2:
             restart(site)
-        site.write() if night < 4 else site.compact()
+        site.write() if night < 4 else compact_later(site)
         back_up(site, kind)
         assert kept()["nightly.previous"] == yesterday
-        assert len(kept()) <= (2 if night < 4 else 4)
+        assert len(kept()) == min(4, max(2, night - 1))
