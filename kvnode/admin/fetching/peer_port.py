@@ -112,7 +112,9 @@ class PeerPortTransport:
         return answer
 
     def _begin_tls(self, context: ssl.SSLContext) -> None:
-        """Safety: Nothing is sent to a certificate that is not a member's, unless verification is turned off."""
+        """Perform the TLS handshake.
+
+        Safety: Nothing is sent to a certificate that is not a member's, unless verification is turned off."""
         try:
             hostname = self.address.host if context.check_hostname else None
             self._socket = secure = context.wrap_socket(self._socket, server_hostname=hostname)
