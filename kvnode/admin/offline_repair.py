@@ -45,6 +45,7 @@ from kvnode.log.damage import Gap, entries
 from kvnode.log.directory import LOCK, check_file_types, owners, read_hard_state, read_identity, segment_paths
 from kvnode.log.errors import DoesNotFit, LogError
 from kvnode.log.files import REAL, replace_durably
+from kvnode.log.history import start_of_corrupt_history
 from kvnode.log.identity import Identity
 from kvnode.log.record import SEQ_MAX, BadRecord
 from kvnode.log.repair.damaged import DamagedLog
@@ -109,9 +110,11 @@ class Repair:
 
     def of_history(self, reporter: Reporter) -> Repair:
         """Return the repair of the log before the checkpoint. The later log must have no gaps. Raises Failure."""
+        log = self._log
         with _failing(), reporter.progress("reading", self._log_bytes) as progress:
-            self._log.include_corrupt_history(progress.of)
-        return Repair(self._log, self._sources, self._log_bytes, self._log.checkpoint_seq)
+            if start := start_of_corrupt_history(REAL, log.directory, log.whose, log.base):
+                log.extend_back(start, progress.of)
+        return Repair(log, self._sources, self._log_bytes, log.checkpoint_seq)
 
     def repair_files(self) -> list[str]:
         """Repair the checkpoints and a corrupt copy in the ballot, and return a line for each. Raises Failure."""

@@ -23,7 +23,6 @@ from kvnode.log.directory import identify, locking, read_mark, remove_temporary,
 from kvnode.log.discard import Cut
 from kvnode.log.errors import DoesNotFit, LogError, NoSpaceError
 from kvnode.log.files import REAL, Files, read_piece
-from kvnode.log.history import start_of_corrupt_history
 from kvnode.log.identity import Identity
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.operations import Operations
@@ -129,12 +128,11 @@ class DamagedLog:
         """The highest commit index stored in a valid record, capped at `last_seq`."""
         return self._layout.commit_seq
 
-    def include_corrupt_history(self, progress: Callable[[int, int], None]) -> None:
-        """Move `base` back to the start of the retained log if that is corrupt, so that `gaps` lists its gaps too."""
+    def extend_back(self, base: RecordEnd, progress: Callable[[int, int], None]) -> None:
+        """Read the retained log from `base` on too, so that its gaps can be repaired."""
         with self._change("read the log"):
-            if start := start_of_corrupt_history(self.files, self.directory, self.whose, self.base):
-                self.origin = replace(self.origin, base=start)
-                self._rescan((), progress)
+            self.origin = replace(self.origin, base=base)
+            self._rescan((), progress)
 
     def repair(self, records: Sequence[Record], *, is_first: bool, position: int = 0) -> bool:
         """Write the next records of `gaps[position]`. Return True once the gap is durably filled.
