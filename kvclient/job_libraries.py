@@ -101,7 +101,13 @@ BULLMQ = Library(
     queues={"wait": b"*:wait", "paused": b"*:paused", "prioritized": b"*:prioritized"},
     schedules={"delayed": b"*:delayed", "repeat": b"*:repeat"},
     # Each job is also a hash, whose key ends with its id.
-    jobs={"counter": b"*:id", "meta": b"*:meta", "active": b"*:active", "events": b"*:events"},
+    jobs={
+        "counter": b"*:id",
+        "meta": b"*:meta",
+        "pause_flag": b"*:meta-paused",  # Its predecessor Bull has this key in place of a field of `meta`.
+        "active": b"*:active",
+        "events": b"*:events",
+    },
     locks={"lock": b"*:lock", "stalled": b"*:stalled", "stalled_check": b"*:stalled-check"},
     bookkeeping={},
     signals={"marker": b"*:marker", "limiter": b"*:limiter"},

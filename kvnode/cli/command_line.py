@@ -24,8 +24,9 @@ def running_command(**changes: object) -> str:
     for parameter in context.command.params:
         value = given.get(parameter.name or "")
         if value is not None and value is not False and value != ():
-            words += parameter.opts[:1] if isinstance(parameter, click.Option) else []
-            words += [] if value is True else value if isinstance(value, tuple) else [str(value)]
+            for each in value if isinstance(value, tuple) else [value]:
+                words += parameter.opts[:1] if isinstance(parameter, click.Option) else []
+                words += [] if each is True else [str(each)]
     return " ".join(map(shell_word, words))
 
 

@@ -9,12 +9,12 @@ from tempfile import TemporaryDirectory
 
 from kvnode.admin.history.download import empty_source
 from kvnode.admin.history.history import end_of
-from kvnode.admin.recover.finding.removals import removed_count
 from kvnode.admin.recover.finding.selection import Scope
 from kvnode.log.record import Record
 from kvnode.store.effects import unwrap
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.types.registry import effects_of
+from kvnode.store.verbs import removed_count
 from tests.simulation.world import Violation, World
 from tests.support.undoing import contents, lost_keys
 

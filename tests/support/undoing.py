@@ -31,7 +31,8 @@ def lost_keys(source, option, work, *, again=False, replace=False):
     affected = Affected.by(point, Scope(None, None))
     with open_timeline(point, affected, "identity") as timeline:
         undo = Undo(point, affected, timeline, replace=replace, again=again)
-        return [*undo.lost(source.records_after(point.seq), work, lambda _: None)]
+        undo.read_log(lambda: source.records_after(point.seq), work)
+        return [*undo.lost(work / "state")]
 
 
 def contents(effects):

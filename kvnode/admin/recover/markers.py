@@ -15,7 +15,9 @@ from kvclient.migration.servers.server import NoDatabase, Rejected, Server
 from kvclient.replies import ErrorReply
 from kvnode.admin.history.narrow import Name
 from kvnode.admin.recover.folder import Job
+from kvnode.store.effects import Entry
 from kvnode.store.glob import literals_of
+from kvnode.store.verbs import key_of
 
 MARKER_S = 7 * 24 * 3600
 """How long a marker outlives a recovery that is never continued."""
@@ -27,6 +29,11 @@ def run_of(key: bytes) -> str:
     if STEM not in key or not is_temporary(key):
         return ""
     return key.rpartition(STEM)[2].partition(b":")[0].decode(errors="replace")
+
+
+def is_marker(effect: tuple[int, Entry]) -> bool:
+    """Return whether an effect, with its database, shows that its entry is a recovery's."""
+    return bool(effect[1][0] == "SET" and run_of(key_of(effect[1])))
 
 
 def step_in(value: bytes) -> int:

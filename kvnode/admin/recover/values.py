@@ -62,6 +62,9 @@ class StoredKey(NamedTuple):
         return first[2] if first[0] == "SET" and not self.expires_ms else None
 
 
+Rows = Callable[..., Iterable[StoredKey]]
+"""Returns the lost keys of the given types, each time that it is called."""
+
 stored_key: Callable[[tuple[Any, ...]], StoredKey] = partial(tuple.__new__, StoredKey)
 """Makes a StoredKey from a tuple of all its fields, several times faster than the constructor."""
 

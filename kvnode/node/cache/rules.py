@@ -57,6 +57,10 @@ class CacheRules:
         is_own = number in self._named and not self._policy.startswith("allkeys")
         return self._cache_policy if is_own else self._policy
 
+    def covers_all(self, number: int) -> bool:
+        """Return whether every key that an application can write to a database is a cache key."""
+        return number in self.databases and self._exempt is None
+
     def covers(self, number: int, key: bytes, has_ttl: bool) -> bool:
         # Safety: Under a volatile policy, applications keep a key by giving it no TTL.
         is_by_database = number in self.databases or (has_ttl and number in self.volatile_databases)

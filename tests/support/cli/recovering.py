@@ -12,6 +12,7 @@ from tests.support.cli.running import output_of
 
 UNDO = "--undo", "flush", "--yes"
 COMPACTING = {"retain_bytes": 0, "checkpoint_min_bytes": 4096}
+ASK = "--on-conflict", "ask"
 LARGE = [b"%06d" % number * 200 for number in range(2000)]
 
 

@@ -14,22 +14,14 @@ from enum import Enum, auto
 from heapq import heappop, heappush
 from itertools import chain
 
+from kvnode import versions
 from kvnode.admin.history.history import History
-from kvnode.admin.recover.finding.removals import (
-    BULK,
-    Effects,
-    Removal,
-    added_count,
-    effects_in,
-    removed_by,
-    removed_count,
-)
+from kvnode.admin.recover.finding.flushes import CacheUse, flush_name
+from kvnode.admin.recover.finding.removals import BULK, Effects, Removal, removed_by
 from kvnode.admin.recover.finding.selection import Name, Scope, Undone
 from kvnode.admin.recover.finding.sketch import Sketch
-from kvnode.node.cache.rules import CacheRules
-from kvnode.store.database import DATABASES
-from kvnode.store.effects import unwrap
-from kvnode.store.setting_names import config_in
+from kvnode.store.effects import Entry, unwrap
+from kvnode.store.verbs import added_by, effects_in, key_of, removed_count, value_type
 
 KEY_MS, PAUSE_MS_MAX = 250, 3000
 """Each removed key or element extends its burst by KEY_MS, to at most PAUSE_MS_MAX after that removal."""
@@ -41,9 +33,9 @@ SPANS_MAX, ELEMENT_SPANS_MAX = 10, 500
 EVICTED_PREFIXES_MAX = 1000
 CAPPED_MAX = 1000
 """An entry that adds to a key and removes up to this many elements from it keeps it at its usual length."""
-_PREFIX = re.compile(rb"[A-Za-z_-]{1,40}[:/.]")
+_PREFIX = re.compile(rb"[A-Za-z_{][A-Za-z_{}-]{0,39}[:/.]")
 _STEM = re.compile(rb"[^:]+:")
-_REMOVING = re.compile(rb"DEL|FLUSH|REM|POP|LSPLICE|XTRIM")
+_REMOVING = re.compile(rb"DEL|EMPTY|FLUSH|REM|POP|LSPLICE|XTRIM")
 
 
 class Kind(Enum):
@@ -53,6 +45,9 @@ class Kind(Enum):
     ELEMENTS = auto()
     FEW_ELEMENTS = auto()
     """Each entry removes a few elements. The burst is listed if their key is not refilled meanwhile."""
+    UNCLEAR_LIST = auto()
+    UNCLEAR_ZSET = auto()
+    """Each entry deletes one such key in an older log, where a range removal or a rename may look the same."""
     EVICTED = auto()
     """Collections with one prefix were evicted, and may have been queues. The span has all evictions in the log."""
 
@@ -79,10 +74,21 @@ class Deletion:
     """An estimate of all keys and elements that are gone."""
     others: int = 0
     """The number of other entries that removed something meanwhile."""
+    pushed: int = 0
+    """How many elements lists got meanwhile, if it took only the lowest members of sorted sets."""
     is_cache: bool = False
     has_routine: bool = False
     has_dequeues: bool = False
     """Another entry removed a few elements just before one of its own, as when a job is dequeued and then deleted."""
+
+    @property
+    def is_unclear(self) -> bool:
+        return self.kind in (Kind.UNCLEAR_LIST, Kind.UNCLEAR_ZSET)
+
+    @property
+    def is_scheduling(self) -> bool:
+        """Whether it looks like a scheduler that takes due jobs, and enqueues them in later entries."""
+        return 0 < self.elements <= self.pushed
 
     @property
     def spans_max(self) -> int:
@@ -102,31 +108,18 @@ class Deletion:
         )
 
 
-def flush_seqs(source: History, scope: Scope) -> Iterator[int]:
-    for record in source.records():
-        if b"FLUSH" in record.raw:
-            for seq, entry in enumerate(record.entries, record.first_seq):
-                if _flush_name(removed_by(effects_in(entry)).flushed, scope):
-                    yield seq
-
-
-def _flush_name(flushed: set[int], scope: Scope) -> str:
-    if not flushed or scope.db not in (None, *flushed):
-        return ""
-    return "FLUSHALL" if len(flushed) == DATABASES else f"FLUSHDB of database {', '.join(map(str, sorted(flushed)))}"
-
-
 def recent_deletions(source: History, scope: Scope, report: Callable[[int], None]) -> tuple[list[Deletion], int]:
     """Return the latest deletions of each size in log order, and the number of those that are left out."""
-    latest: dict[tuple[bool, ...], list[Deletion]] = {}
+    latest: dict[tuple[object, ...], list[Deletion]] = {}
     total = 0
     for deletion in _Finder(source, scope).deletions(report):
         if deletion.kind is Kind.FEW_ELEMENTS and deletion.weight < (BULK if scope.pattern is None else 1):
             continue
         total += 1
-        is_usual = deletion.is_cache or deletion.kind in (Kind.ROUTINE, Kind.FEW_ELEMENTS)
+        is_usual = deletion.is_cache or deletion.is_scheduling or deletion.kind in (Kind.ROUTINE, Kind.FEW_ELEMENTS)
+        own_kind = deletion.kind if deletion.is_unclear or deletion.kind is Kind.EVICTED else None
         sizes = deletion.weight >= LARGE and not is_usual, deletion.weight >= BULK
-        group = bool(deletion.flush), deletion.kind is Kind.EVICTED, is_usual, *sizes
+        group = bool(deletion.flush), own_kind, is_usual, *sizes
         similar = sorted([*latest.get(group, ()), deletion], key=lambda each: each.spans[-1].stop)
         latest[group] = similar[-(ROUTINE_LISTED_MAX if is_usual else LISTED_MAX) :]
     listed = sorted(chain.from_iterable(latest.values()), key=lambda each: each.spans[0].start)
@@ -166,69 +159,84 @@ class _Finder:
         self._sketch = Sketch(source.end_ms)
         self._bursts: dict[tuple[Kind, bytes | None], _Burst] = {}
         self._draining: dict[Name, Deletion] = {}
+        self._scheduling: dict[bytes | None, Deletion] = {}
+        """The open bursts of ELEMENTS that have taken only the lowest members of sorted sets."""
         self._dequeues: dict[bytes | None, int] = {}
         """The last entry of each open burst of FEW_ELEMENTS, until a deletion adopts it."""
+        self._last_dequeue: tuple[int, bytes | None] = 0, None
+        """The number and the pattern of the latest of those."""
         self._ends: list[tuple[int, int, tuple[Kind, bytes | None]]] = []
         """A heap with one item for each open burst: a time before which it does not end, its first seq and its id."""
         self._number = self._time_ms = 0
-        self._settings: dict[bytes, bytes] = {}
-        self._cache = CacheRules({})
+        self._cache = CacheUse()
+        self._shows_causes = False
         self._evictions = range(0)
         self._evicted: dict[bytes | None, Deletion] = {}
 
     def deletions(self, report: Callable[[int], None]) -> Iterator[Deletion]:
         for block in self._source.state.blocks() if self._source.state else ():
-            self._sketch.apply(effects := [*map(unwrap, block)])
-            self._note_settings(effects)
+            self._apply([*map(unwrap, block)])
         for record in self._source.records():
             report(record.size)
-            if may_remove := _REMOVING.search(record.raw):
-                self._time_ms = record.time_ms
-                yield from self._end(self._due())
-            if b"SETTING" in record.raw:
-                self._note_settings([effect for entry in record.entries for effect in effects_in(entry)])
-            for seq, entry in enumerate(record.entries, record.first_seq):
-                effects = effects_in(entry)
+            self._time_ms = record.time_ms
+            yield from self._end(self._due())
+            may_remove = _REMOVING.search(record.raw)
+            for seq, effects in enumerate(map(effects_in, record.entries), record.first_seq):
                 if may_remove:
-                    removal = removed_by(
-                        [each for each in effects if not self._sketch.is_expiry(*each, record.time_ms)]
-                    )
-                    if flush := _flush_name(removal.flushed, self._scope):
-                        yield from self._end([*self._bursts])
-                        self._ends.clear()
-                        yield Deletion([range(seq, seq + 1)], record.time_ms, flush)
-                    elif removal.keys or removal.elements:
-                        self._add(seq, removal, effects)
+                    yield from self._add_removal(seq, effects)
                 if effects and effects[0][1][0] == "EVICT":
-                    self._add_eviction(seq, record.time_ms, (effects[0][0], effects[0][1][1]))
-                self._sketch.apply(effects)
-                for db, effect in effects if self._draining else ():
-                    if (count := added_count(effect)) and (deletion := self._draining.get((db, effect[1]))):
-                        deletion.weight -= count
+                    self._add_eviction(seq, (effects[0][0], key_of(effects[0][1])))
+                self._apply(effects)
+                if self._draining or self._scheduling:
+                    self._count_additions(effects)
         yield from self._end([*self._bursts])
         yield from (replace(deletion, spans=[self._evictions]) for deletion in self._evicted.values())
 
-    def _add_eviction(self, seq: int, time_ms: int, name: Name) -> None:
+    def _apply(self, effects: Effects) -> None:
+        self._sketch.apply(effects)
+        self._cache.apply(effects)
+        if effects and effects[0][1][0] == "VERSION":
+            self._shows_causes = effects[0][1][1] >= versions.DELETION_CAUSES
+
+    def _add_removal(self, seq: int, effects: Effects) -> Iterator[Deletion]:
+        """Add an entry, and yield the deletions that it ends."""
+        removal = removed_by([each for each in effects if not self._sketch.is_expiry(*each, self._time_ms)])
+        if flush := flush_name(removal.flushed, self._scope):
+            if is_cache := self._cache.is_cache(removal.flushed):
+                self._number += 1
+            else:
+                yield from self._end([*self._bursts])
+                self._ends.clear()
+            yield Deletion([range(seq, seq + 1)], self._time_ms, flush, is_cache=is_cache)
+        elif removal.keys or removal.elements:
+            yield from self._add(seq, removal, effects)
+
+    def _count_additions(self, effects: Effects) -> None:
+        for db, effect in effects:
+            if count := len(added_by(effect)):
+                if deletion := self._draining.get((db, key_of(effect))):
+                    deletion.weight -= count
+                for deletion in self._scheduling.values() if value_type(effect) == "list" else ():
+                    deletion.pushed += count * (deletion.example[0] == db)
+
+    def _add_eviction(self, seq: int, name: Name) -> None:
         """The data of a queue's jobs may have been evicted before or after it, and usually shares its first word."""
         self._evictions = range(self._evictions.start or seq, seq + 1)
-        if self._scope.has(*name) and (elements := self._sketch.list_length(name) or self._sketch.size(name)):
+        if self._scope.has(*name) and (elements := self._sketch.size(name)):
             stem = _STEM.match(name[1])
-            pattern = _exact_pattern(stem[0] if stem else name[1])
+            pattern = exact_pattern(stem[0] if stem else name[1])
             pattern = pattern and pattern + b"*" * bool(stem)
             if pattern in self._evicted or len(self._evicted) < EVICTED_PREFIXES_MAX:
-                new = Deletion([], time_ms, kind=Kind.EVICTED, pattern=pattern, example=name)
+                new = Deletion([], self._time_ms, kind=Kind.EVICTED, pattern=pattern, example=name)
                 deletion = self._evicted.setdefault(pattern, new)
                 deletion.keys += 1
                 deletion.weight += elements
 
-    def _note_settings(self, effects: Effects) -> None:
-        if changed := {effect[1]: effect[2] for _, effect in effects if effect[0] == "SETTING"}:
-            self._settings = {name: value for name, value in (self._settings | changed).items() if value}
-            self._cache = CacheRules(config_in(self._settings))
-
     def _due(self) -> Iterator[tuple[Kind, bytes | None]]:
         while self._ends and self._ends[0][0] < self._time_ms:
             _, seq, id = heappop(self._ends)
+            if id not in self._bursts:
+                continue
             if (until_ms := self._bursts[id].open_until_ms) < self._time_ms:
                 yield id
             else:
@@ -240,12 +248,14 @@ class _Finder:
             if deletion.kind is Kind.FEW_ELEMENTS:
                 self._draining.pop(deletion.example, None)
                 self._dequeues.pop(id[1], None)
+            elif deletion.kind is Kind.ELEMENTS:
+                self._scheduling.pop(id[1], None)
             if not deletion.keys and not deletion.has_several and deletion.pattern:
                 # Safety: Workers remove elements from other keys with the same prefix.
-                deletion.pattern = _exact_pattern(deletion.largest[1]) or deletion.pattern
+                deletion.pattern = exact_pattern(deletion.largest[1]) or deletion.pattern
             yield deletion
 
-    def _add(self, seq: int, removal: Removal, effects: Effects) -> None:
+    def _add(self, seq: int, removal: Removal, effects: Effects) -> Iterator[Deletion]:
         keys = [name for name in removal.keys if self._scope.has(*name)]
         removed = {} if removal.is_handover else removal.elements
         elements = {name: count for name, count in removed.items() if self._scope.has(*name)}
@@ -253,7 +263,7 @@ class _Finder:
         elements = {
             name: count for name, count in elements.items() if name not in removal.written or count > CAPPED_MAX
         }
-        elements |= {name: length for name in keys if (length := self._sketch.list_length(name))}
+        elements |= {name: length for name in keys if (length := self._sketch.size(name, "list"))}
         weight = sum(elements.values()) + sum(max(1, self._sketch.size(name)) for name in keys if name not in elements)
         is_routine = weight < BULK and bool(removal.written)
         if not keys and (not elements or is_routine):
@@ -261,14 +271,20 @@ class _Finder:
         names = keys or [*elements]
         pattern = _pattern_of(names, is_own=not keys or weight >= BULK)
         if keys:
-            kind = Kind.ROUTINE if is_routine else Kind.KEYS
+            kind = Kind.ROUTINE if is_routine else self._kind_of_deletion([*removal.keys])
         else:
             kind = Kind.ELEMENTS if weight >= BULK or self._is_last_batch(pattern, effects) else Kind.FEW_ELEMENTS
-        burst = self._burst_for(seq, kind, pattern if self._scope.pattern is None or not keys else None, names[0])
+        id = kind, pattern if self._scope.pattern is None or not keys else None
+        # Safety: A scheduler empties its key again and again, and the mistake may be only the last of those entries.
+        if (open := self._bursts.get(id)) and open.deletion.is_unclear and open.deletion.example == names[0]:
+            yield from self._end([id])
+        burst = self._burst_for(seq, *id, names[0])
+        if kind is Kind.ELEMENTS:
+            self._note_scheduling(burst.deletion, pattern, effects)
         burst.add_entry(seq, self._number)
         burst.deletion.has_routine |= removal.is_routine
         if kind is Kind.FEW_ELEMENTS:
-            self._dequeues[pattern] = seq
+            self._dequeues[pattern], self._last_dequeue = seq, (self._number, pattern)
         elif kind is Kind.KEYS and weight < BULK:
             self._adopt_dequeue(burst.deletion, pattern)
         burst.open_until_ms = min(
@@ -278,10 +294,29 @@ class _Finder:
         deletion.keys += len(keys)
         # An entry may remove one job from several keys, of which only the first is checked for additions.
         deletion.weight += elements[names[0]] if kind is Kind.FEW_ELEMENTS else weight
-        deletion.is_cache &= all(self._cache.covers(db, key, False) for db, key in names)
+        deletion.is_cache &= all(self._cache.rules.covers(db, key, False) for db, key in names)
         burst.add_elements(elements)
         if elements and pattern != _pattern_of([*names, *elements], is_own=True):
             deletion.pattern = None
+
+    def _kind_of_deletion(self, keys: list[Name]) -> Kind:
+        if self._shows_causes or len(keys) > 1:
+            return Kind.KEYS
+        if self._sketch.size(keys[0], "zset"):
+            return Kind.UNCLEAR_ZSET
+        return Kind.UNCLEAR_LIST if self._sketch.size(keys[0], "list") else Kind.KEYS
+
+    def _note_scheduling(self, deletion: Deletion, pattern: bytes | None, effects: Effects) -> None:
+        if not all(self._takes_lowest(db, effect) for db, effect in effects if removed_count(effect)):
+            self._scheduling.pop(pattern, None)
+            deletion.pushed = 0
+        elif not deletion.spans:
+            self._scheduling[pattern] = deletion
+
+    def _takes_lowest(self, db: int, effect: Entry) -> bool:
+        if effect[0] == "EMPTY":
+            return self._sketch.size((db, key_of(effect)), "zset") > 0
+        return bool(effect[0] == "ZREMRANGE" and effect[2] == 0)
 
     def _burst_for(self, seq: int, kind: Kind, pattern: bytes | None, example: Name) -> _Burst:
         id = kind, pattern
@@ -294,6 +329,8 @@ class _Finder:
         return self._bursts[id]
 
     def _adopt_dequeue(self, deletion: Deletion, pattern: bytes | None) -> None:
+        if not pattern and self._last_dequeue[0] == self._number - 1:  # No prefix shows what belongs together.
+            pattern = self._last_dequeue[1]
         if pattern and (seq := self._dequeues.pop(pattern, 0)):
             self._bursts[Kind.FEW_ELEMENTS, pattern].deletion.weight -= 1
             deletion.spans[0] = range(min(seq, deletion.spans[0].start), deletion.spans[0].stop)
@@ -303,7 +340,7 @@ class _Finder:
         """A script that removes in batches ends with a short one. A worker takes one element from a queue."""
         burst = self._bursts.get((Kind.ELEMENTS, pattern))
         return burst is not None and all(
-            (db, effect[1]) == burst.deletion.example and (count > 1 or effect[0] in ("HDEL", "SREM"))
+            (db, key_of(effect)) == burst.deletion.example and (count > 1 or effect[0] in ("HDEL", "SREM"))
             for db, effect in effects
             if (count := removed_count(effect))
         )
@@ -314,9 +351,9 @@ def _pattern_of(names: list[Name], *, is_own: bool) -> bytes | None:
     first = names[0][1]
     if (found := _PREFIX.match(first)) and all(key.startswith(found[0]) for _, key in names):
         return found[0] + b"*"
-    return _exact_pattern(first) if is_own and all(key == first for _, key in names) else None
+    return exact_pattern(first) if is_own and all(key == first for _, key in names) else None
 
 
-def _exact_pattern(key: bytes) -> bytes | None:
-    """A command line cannot hold a NUL."""
+def exact_pattern(key: bytes) -> bytes | None:
+    """Return a pattern for just this key, unless it has a NUL, which a command line cannot hold."""
     return None if b"\0" in key else re.sub(rb"[*?[\\]", rb"\\\g<0>", key)

@@ -10,7 +10,7 @@ from kvnode.admin.history.data_dir import NoStateError
 from kvnode.admin.history.history import History
 from kvnode.admin.history.places import Place
 from kvnode.admin.history.point import Point
-from kvnode.admin.recover.finding.deletions import flush_seqs
+from kvnode.admin.recover.finding.flushes import flush_seqs
 from kvnode.admin.recover.finding.selection import DELETIONS_ONLY, EVICTED, Scope, Undone
 from kvnode.admin.reporter import Reporter
 from kvnode.log.record import SEQ_MAX

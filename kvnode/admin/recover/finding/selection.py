@@ -22,6 +22,10 @@ class Tally:
     count: int = 0
     examples: list[Name] = field(default_factory=list)
 
+    @classmethod
+    def of(cls, names: list[Name]) -> Tally:
+        return cls(len(names), names[:EXAMPLES])
+
     def add(self, db: int, keys: list[bytes]) -> None:
         self.count += len(keys)
         if keys:
@@ -29,10 +33,10 @@ class Tally:
 
 
 class Scope:
-    """The keys that --match and --db allow. They all start with `prefix`."""
+    """The keys that --match and --db allow. They all start with `prefix`. `includes_cache` is --include-cache."""
 
-    def __init__(self, pattern: bytes | None, db: int | None) -> None:
-        self.pattern, self.db = pattern, db
+    def __init__(self, pattern: bytes | None, db: int | None, *, includes_cache: bool = False) -> None:
+        self.pattern, self.db, self.includes_cache = pattern, db, includes_cache
         self.prefix = literals_of(pattern or b"")[0]
         self._matches = None if pattern is None else matcher(pattern)
 

@@ -16,7 +16,7 @@ from kvnode.admin.history.choose_node import REQUEST_TIMEOUT_S
 from kvnode.admin.history.data_dir import NoStateError
 from kvnode.admin.history.history import identity_of
 from kvnode.admin.history.places import RECENT_MS, Archive, BackupFile, Place, RunningCluster
-from kvnode.admin.recover.feed import has_flushed, runs_since
+from kvnode.admin.recover.feed import flushed_since, runs_since
 from kvnode.admin.recover.finding.point import RecoveryPoint, Wanted, find_point
 from kvnode.admin.recover.finding.selection import Scope
 from kvnode.admin.recover.folder import Folder, Job
@@ -24,6 +24,7 @@ from kvnode.admin.recover.markers import Markers
 from kvnode.admin.reporter import Reporter
 from kvnode.config.members import Address
 from kvnode.log.record import SEQ_MAX, Record
+from kvnode.node.cache.rules import CacheRules
 
 NAMED_LOGS_MAX = 3
 
@@ -40,6 +41,7 @@ class Sources:
 
     def find(self, place: Place | None, wanted: Wanted, scope: Scope, *, other_cluster: bool) -> RecoveryPoint:
         """Return the requested point. Raises OtherCluster if its history is not this cluster's."""
+        self._newest = None
         point = self._find_point(place, wanted, scope)
         identity = identity_of(point.source)
         # Safety: A mistyped path must not mix another cluster's keys into this one.
@@ -73,10 +75,12 @@ class Sources:
                     if record.first_seq > seq:
                         seq = record.last_seq
                         yield record
-        if place and not again and job.identity == self._connector.cluster_identity:
+        if place and not (again or self._newest) and job.identity == self._connector.cluster_identity:
             own = {path.stem for path in self._folder.ledgers()} | {each.run for each in self._folder.unsettled()}
-            # Safety: Only the cluster's log shows what a colleague has recovered since the source ends.
-            if runs_since(self._server, seq, Markers(self._server, job).prefixes) - own:
+            # Safety: Only the cluster's log shows what clients deleted and colleagues recovered since the source ends.
+            if (point.undone and seq < job.seq) or runs_since(
+                self._server, seq, Markers(self._server, job).prefixes
+            ) - own:
                 self._newest = self.save_log(in_use=place.absolute)
         if self._newest and self._newest.path != point.source.path:
             yield from self._newest.read_recent().records_after(seq)
@@ -107,10 +111,18 @@ class Sources:
         source = point.source
         ends = f"{source.path} ends at seq {source.end.seq} ({moment(source.end_ms)})"
         # Safety: The keys from before an older flush are outdated, and would keep the right ones from being written.
-        if wanted.is_last_flush and has_flushed(self._server, source.end.seq, scope.db) is not False:
+        if wanted.is_last_flush and self._may_be_flushed(source.end.seq, scope):
             raise Refusal(
                 f"{ends}, and the cluster may have been flushed since. Run `kvnode recover --undo flush` without "
                 f"SOURCE, or pass {point.option} for the last flush in the source"
             )
         if (wanted.time_ms or 0) > source.end_ms and point.seq == source.end.seq:
             self._reporter.warn(f"{ends}, before that time, and lacks any later writes; omit SOURCE to include them")
+
+    def _may_be_flushed(self, after_seq: int, scope: Scope) -> bool:
+        """Return whether the cluster may have had a flush that removed more than the keys of a cache."""
+        flushed, cache = (
+            flushed_since(self._server, after_seq),
+            CacheRules({} if scope.includes_cache else self._server.info),
+        )
+        return flushed is None or any(scope.db in (None, db) and not cache.covers_all(db) for db in flushed)

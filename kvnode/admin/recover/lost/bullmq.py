@@ -1,4 +1,4 @@
-"""The rules for BullMQ's queues. A queue is named by the common start of its keys, such as `bull:mail:`.
+"""Recognizes the queues of BullMQ and Bull. A queue is named by the common start of its keys, such as `bull:mail:`.
 
 BullMQ numbers its jobs with the counter `id`. If a producer runs while that key is missing, the new jobs get the ids of
 old ones. Writing the old keys would then lose some jobs and repeat others, so they go into a file for a branch instead.
@@ -6,34 +6,41 @@ old ones. Writing the old keys would then lose some jobs and repeat others, so t
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Iterable
 
 import msgpack
 
 from kvclient.job_libraries import BULLMQ
-from kvclient.migration.pieces import HASH, LIST, STRING
+from kvclient.migration.pieces import HASH, STRING
 from kvclient.migration.servers.server import Server
 from kvnode.admin.recover.finding.removals import Effects
 from kvnode.admin.recover.finding.selection import Name
-from kvnode.admin.recover.lost.loss import effects_from, elements_of
+from kvnode.admin.recover.lost.loss import elements_of
 from kvnode.admin.recover.values import StoredKey
+from kvnode.store.verbs import added_by, key_of
 
-_ID, _META, _WAIT, _PAUSED, _EVENTS = map(BULLMQ.part, ("counter", "meta", "wait", "paused", "events"))
+_ID, _META, _EVENTS = map(BULLMQ.part, ("counter", "meta", "events"))
+_JOB_LISTS = tuple(map(BULLMQ.part, ("wait", "paused", "delayed")))
+_ENDINGS = _ID, _META, *_JOB_LISTS
 FIRST_ID = _ID + msgpack.packb(b"1")
 """A record has these bytes if it sets a counter to 1."""
-_META_FIELD = b"opts.maxLenEvents"
+_META_FIELD, _PARENT_FIELD = b"opts.maxLenEvents", b"parentKey"
 
 
-def _queue_of(db: int, key: bytes) -> Name:
+def queue_of(db: int, key: bytes) -> Name:
     return db, key.rpartition(b":")[0] + b":"
+
+
+def is_meta(row: StoredKey) -> bool:
+    return row.name.endswith(_META) and row.type == HASH and _META_FIELD in elements_of(row.effects)
 
 
 def restarted_queues(effects: Effects) -> set[Name]:
     """Return the queues to which an entry adds a first job."""
-    counters = {_queue_of(db, each[1]) for db, each in effects if each[::2] == ("SET", b"1") and each[1].endswith(_ID)}
-    return counters & {
-        _queue_of(db, each[1]) for db, each in effects if each[0] == "XADD" and each[1].endswith(_EVENTS)
-    }
+    ones = [(db, key_of(each)) for db, each in effects if each[::2] == ("SET", b"1")]
+    streams = [(db, key_of(each)) for db, each in effects if each[0] == "XADD"]
+    counters = {queue_of(db, key) for db, key in ones if key.endswith(_ID)}
+    return counters & {queue_of(db, key) for db, key in streams if key.endswith(_EVENTS)}
 
 
 def queue_among(queues: set[Name], db: int, key: bytes) -> Name | None:
@@ -45,46 +52,42 @@ def queue_among(queues: set[Name], db: int, key: bytes) -> Name | None:
 
 
 class Queues:
-    """The queues among the lost keys. `resumed` were paused by `obliterate()`, and `colliding` have reused ids."""
+    """The queues among the lost keys. `counters` has the counter of each."""
 
-    def __init__(self, was_deleted: Callable[[int], bool]) -> None:
-        """`was_deleted` tells whether the keys of a database were lost to deletions, rather than to a flush."""
-        self._was_deleted = was_deleted
-        self._last_counter: StoredKey | None = None
+    def __init__(self) -> None:
         self.counters: dict[Name, StoredKey] = {}
-        self.resumed: set[Name] = set()
-        self.colliding: set[Name] = set()
+        self._last_counter: StoredKey | None = None
+        self._last_queue: Name | None = None
+        self._flows: set[tuple[Name, Name]] = set()
+        """The pairs of queues in which a job of the first is a child of one of the second."""
 
     def examine(self, row: StoredKey) -> StoredKey:
-        """Call this for the lost keys in order. Return the key as it was before `obliterate()` paused its queue."""
-        if not row.name.endswith((_ID, _META, _PAUSED)):
-            return row
-        start = row.name.rpartition(b":")[0]
-        queue, counter = (row.db, start + b":"), self._last_counter
-        if row.name == start + _ID and row.type == STRING and row.effects[0][2].isdigit():
-            self._last_counter = row
-        elif row.name == start + _META and row.type == HASH and _META_FIELD in (fields := elements_of(row.effects)):
-            if counter and counter[:2] == (row.db, start + _ID):
-                self.counters[queue] = counter
-            if self._was_deleted(row.db) and fields.pop(b"paused", None):
-                self.resumed.add(queue)
-                return row._replace(effects=effects_from(HASH, row.name, fields))
-        elif row.name == start + _PAUSED and row.type == LIST and queue in self.resumed:
-            wait = start + _WAIT
-            return row._replace(name=wait, effects=[(each[0], wait, *each[2:]) for each in row.effects])
+        """Add the next lost key, in order, and return it."""
+        if row.name.endswith(_ENDINGS):
+            if row.name.endswith(_ID) and row.type == STRING and (row.plain_string or b"").isdigit():
+                self._last_counter = row
+            elif is_meta(row) or (row.name.endswith(_JOB_LISTS) and row.type not in (STRING, HASH)):
+                self._last_queue = queue_of(row.db, row.name)
+            if (counter := self._last_counter) and self._last_queue == queue_of(counter.db, counter.name):
+                self.counters[self._last_queue] = counter
+        elif row.effects[0][0] == "HSET" and any(_PARENT_FIELD in added_by(effect) for effect in row.effects):
+            parent, _ = elements_of(row.effects)[_PARENT_FIELD]
+            self._flows.add((queue_of(row.db, row.name), queue_of(row.db, parent)))
         return row
 
-    def find_collisions(self, server: Server, restarted: set[Name], *, is_undo: bool) -> None:
-        """Safety: A counter that was deleted and exists again has restarted, even if it has passed its old value."""
-        self.colliding |= restarted
+    def colliding(self, server: Server, logged: set[Name], restarted: Iterable[Name], *, is_undo: bool) -> set[Name]:
+        """Return the queues that cannot return. `logged` are queues with a new first job, and `restarted` counters.
+
+        Safety: A counter that was deleted and exists again has restarted, even if it has passed its old value."""
+        found = logged | (self.counters.keys() & {queue_of(*name) for name in restarted if name[1].endswith(_ID)})
         for queue, row in self.counters.items():
             live = server.ask(row.db, b"GET", row.name)
-            if isinstance(live, bytes) and (is_undo or (live.isdigit() and int(live) < int(row.effects[0][2]))):
-                self.colliding.add(queue)
+            if isinstance(live, bytes) and (is_undo or (live.isdigit() and int(live) < int(row.plain_string or 0))):
+                found.add(queue)
+        # Safety: A parent runs only once its children have finished on the same server.
+        while linked := {queue for pair in self._flows if not found.isdisjoint(pair) for queue in pair} - found:
+            found |= linked
+        return found
 
     def is_counter(self, row: StoredKey) -> bool:
-        return row.name.endswith(_ID) and _queue_of(row.db, row.name) in self.counters
-
-    def collision_of(self, row: StoredKey) -> Name | None:
-        """Return the key's queue, if that is among `colliding`."""
-        return queue_among(self.colliding, row.db, row.name)
+        return row.name.endswith(_ID) and queue_of(row.db, row.name) in self.counters

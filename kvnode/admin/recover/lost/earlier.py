@@ -7,17 +7,16 @@ and a large recovery compacts the log itself. Each recovery therefore also leave
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from hashlib import blake2b
 from pathlib import Path
 
 from kvnode.admin.recover.folder import Job
 from kvnode.admin.recover.frames import read_frames, writing_frames
 from kvnode.store.effects import Entry
+from kvnode.store.verbs import added_by
 
 DIGEST_BYTES = 8
-_NAMES = {"LPUSH": (2, 1), "RPUSH": (2, 1), "SADD": (2, 1), "HSET": (2, 2), "ZADD": (3, 2)}
-"""The position of the first element's name in an effect, and the distance to the next."""
 
 Written = tuple[int, bytes, bytes | None]
 """A database, a key, and the result of `digests_in` for what it got."""
@@ -31,8 +30,8 @@ def digests_in(effects: Sequence[Entry]) -> bytes | None:
     """Return the joined digests of the elements that a key's effects add, or None if they write the key as a whole."""
     found: list[bytes] = []
     for effect in effects:
-        if names := _NAMES.get(effect[0]):
-            found += map(digest_of, effect[names[0] :: names[1]])
+        if effect[0] != "XADD":  # A stream is written as a whole.
+            found += map(digest_of, added_by(effect))
     return b"".join(found) or None
 
 
@@ -48,7 +47,7 @@ class Ledger:
 
     @classmethod
     def of(cls, job: Job, plan: Path, steps: dict[int, int]) -> Ledger:
-        """`steps` has the last step that is done in each database."""
+        """Return the ledger of a plan. `steps` has the last step that is done in each database."""
         return cls(job.run, job.identity, job.option, job.seq, _written(plan, steps, set(job.skipped)))
 
     @classmethod
@@ -56,6 +55,9 @@ class Ledger:
         frames = read_frames(path)
         run, identity, option, seq = next(frames)
         return cls(run, identity, option, seq, frames)
+
+    def without(self, databases: set[int]) -> Ledger:
+        return replace(self, batches=([each for each in batch if each[0] not in databases] for batch in self.batches))
 
     def write(self, path: Path) -> None:
         with writing_frames(path) as append:

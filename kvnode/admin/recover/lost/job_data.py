@@ -7,6 +7,7 @@ key that ends with the job's id, or in one hash with a field for each id.
 from __future__ import annotations
 
 from kvclient.migration.pieces import HASH, LIST, STRING, ZSET
+from kvnode.admin.recover.lost.named_keys import elements_in
 from kvnode.admin.recover.values import StoredKey
 
 
@@ -26,11 +27,11 @@ class MissingData:
         if is_refused and row.type in (STRING, HASH):
             self._endings.add(hash(id_in(row.name)))
         if row.type == HASH and (is_refused or not row.merges):
-            self._fields.update(hash(field) for effect in row.effects for field in effect[2::2])
+            self._fields.update(hash(field) for field in elements_in(row))
 
     def is_needed_by(self, row: StoredKey) -> bool:
         if not (self._endings or self._fields) or row.type not in (LIST, ZSET):
             return False
-        ids = {hash(id) for effect in row.effects for id in (effect[2:] if row.type == LIST else effect[3::2])}
+        ids = {*map(hash, elements_in(row))}
         # A few elements of any list may happen to be the names of fields.
         return bool(ids & self._endings) or 2 * len(ids & self._fields) > len(ids)

@@ -85,10 +85,12 @@ class Loss:
         self.was_recovered = False
         self.superseded = 0
         """The number of elements that clients have written or removed since."""
+        self.overwritten: set[Any] = set()
+        """The strings and fields that clients have set since. They stay here for the preview while the key exists."""
         self._by_digest: dict[bytes, list[Any]] = {}
 
     def add(self, seq: int, type: bytes, expires_ms: int, elements: dict[Any, Any], *, is_whole: bool) -> None:
-        """Each element keeps the value that it had at its first removal, and the key keeps its first type."""
+        """Add removed elements. Unless it was overwritten, each keeps its first value, and the key its first type."""
         if not self.elements:
             self.type, self.is_whole = type, False
         if type != self.type or (type == STREAM and self.is_whole):
@@ -98,14 +100,24 @@ class Loss:
         self._by_digest = {}
         for name, value in elements.items():
             # A stream's header and groups must be recent enough for all its entries.
-            if name not in self.elements or (type == STREAM and name[0] != ENTRIES):
+            if name not in self.elements or name in self.overwritten or (type == STREAM and name[0] != ENTRIES):
                 self.elements[name], self.seqs[name] = value, seq
+                self.overwritten.discard(name)
+
+    def overwrite(self, type: bytes, names: Iterable[Any]) -> None:
+        if type == self.type:
+            self.overwritten.update(self.elements.keys() & names)
 
     def supersede(self, type: bytes, names: Iterable[Any]) -> None:
         for name in names if type == self.type else ():
             if name in self.elements:
                 del self.elements[name]
                 self.superseded += 1
+
+    def drop_overwritten(self) -> None:
+        """Forget the overwritten elements, because their key is gone and can no longer keep them out."""
+        self.supersede(self.type, self.overwritten)
+        self.overwritten = set()
 
     def cancel(self, digests: bytes | None, was_undone: Callable[[int], bool]) -> None:
         """Forget what a recovery has written. `was_undone` tells whether that one undid the entry with a given seq."""

@@ -6,7 +6,7 @@ import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from itertools import count, groupby
+from itertools import count, groupby, takewhile
 from operator import itemgetter
 from typing import NamedTuple
 
@@ -14,24 +14,24 @@ import msgpack
 
 from kvclient.migration.name_set import temporary_table
 from kvnode.admin.recover.finding.point import RecoveryPoint
-from kvnode.admin.recover.finding.removals import Effects, effects_in, evicted_by, flushed_by, removed_by
+from kvnode.admin.recover.finding.removals import Effects, evicted_by, removed_by
 from kvnode.admin.recover.finding.selection import Name, Scope, Undone
 from kvnode.admin.recover.lost.bullmq import FIRST_ID, restarted_queues
 from kvnode.admin.recover.lost.earlier import Ledger, digests_in
 from kvnode.admin.recover.lost.job_data import id_in
 from kvnode.admin.recover.lost.list_replay import LIST_VERBS
-from kvnode.admin.recover.markers import STEM, run_of
+from kvnode.admin.recover.lost.scanning import Later, entries_after
+from kvnode.admin.recover.markers import STEM, is_marker, run_of
 from kvnode.log.record import Record
 from kvnode.store.database import DATABASES
 from kvnode.store.effects import Entry, wrap
 from kvnode.store.keyspace import KEY_EFFECTS, KeySpace
 from kvnode.store.types.registry import effects_of
+from kvnode.store.verbs import DELETIONS, effects_in, flushed_by, key_of, keys_of
 
 NAMES_MAX = 100_000
 SEARCHED_NAMES_MAX = 20
-RENAMED = "RENAMED"
-"""Stands for one side of a RENAME. The key's value is gone, but it was not deleted."""
-_LATER_VERBS = LIST_VERBS | {"DEL", "EVICT", RENAMED, "HDEL", "SREM", "ZADD", "XDEL", "XDELGROUP"}
+_LATER_VERBS = LIST_VERBS | DELETIONS | {"HDEL", "SREM", "ZADD", "XDEL", "XDELGROUP"}
 """The effects that still matter after the last undone entry."""
 _IGNORED_LATER = KEY_EFFECTS.keys() - _LATER_VERBS
 
@@ -61,6 +61,9 @@ class Affected:
     ids: set[int] = field(default_factory=set)
     """With `deletions_only`, the hash of the id in each deleted key's name."""
     has_removal: bool = False
+    has_deleted_keys: bool = False
+    """Keys were lost in another way than by a flush."""
+    has_lost_elements: bool = False
 
     @classmethod
     def by(cls, point: RecoveryPoint, scope: Scope) -> Affected:
@@ -76,16 +79,23 @@ class Affected:
         return found
 
     def _add(self, effects: Effects, undone: Undone | None) -> None:
-        self.renamed.update((db, key) for db, effect in effects if effect[0] == "RENAME" for key in effect[1:])
+        self.renamed.update((db, key) for db, effect in effects if effect[0] == "RENAME" for key in keys_of(effect))
         if undone:
             removal = evicted_by(effects) if undone.evicted else removed_by(effects)
             if undone.deletions_only and not removal.is_routine:
                 self.ids.update(hash(id_in(key)) for db, key in removal.keys if self.scope.has(db, key))
             self.has_removal |= bool(removal.flushed or removal.keys or removal.elements)
+            self.has_deleted_keys |= bool(removal.keys)
+            self.has_lost_elements |= bool(removal.elements)
             if self.names is not None:
                 self.names.update(name for name in (*removal.keys, *removal.elements) if self.scope.has(*name))
                 if removal.flushed or len(self.names) > NAMES_MAX:
                     self.names = None
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether these are whole databases, so that no key lacks another one that it needs."""
+        return self.scope.pattern in (None, b"*") and not (self.has_deleted_keys or self.has_lost_elements)
 
     def has(self, name: Name) -> bool:
         return self.scope.has(*name) if self.names is None else name in self.names
@@ -108,13 +118,15 @@ class Timeline:
         self.flushes: list[list[int]] = [[] for _ in range(DATABASES)]
         self.markers: set[Name] = set()
         self.restarted: set[Name] = set()
+        self.complete_until = point.seq
+        """The last seq that was read before any gap."""
         self._runs_with_ledgers: set[str] = set()
         self._numbers = count()
         self._renamed = KeySpace()
         self._pack = msgpack.Packer().pack
 
     def add_ledger(self, ledger: Ledger) -> None:
-        """Call this before `add_log`."""
+        """Add what an earlier recovery has written. Call this before `add_log`."""
         if ledger.identity == self._identity and ledger.seq > self._point.seq:
             self._runs_with_ledgers.add(ledger.run)
             for batch in ledger.batches:
@@ -124,13 +136,15 @@ class Timeline:
                     if self._affected.has((db, key))
                 )
 
-    def add_log(self, records: Iterable[Record], renamed: Iterable[Entry]) -> None:
-        """`renamed` creates the keys of `Affected.renamed` as they were at the point."""
+    def add_log(self, later: Later, renamed: Iterable[Entry]) -> None:
+        """Add the events of the log. `renamed` creates the keys of `Affected.renamed` as they were at the point."""
         for entry in renamed:
             self._renamed.apply([entry])
         point = self._point
         needles = [*(self._affected.needles() if point.undone else ()), STEM, FIRST_ID, b"FLUSH"]
-        for record in records:
+        for record in later():
+            if record.first_seq <= self.complete_until + 1:
+                self.complete_until = record.last_seq
             if record.first_seq <= point.last_seq or any(needle in record.raw for needle in needles):
                 may_be_recovery, may_restart = STEM in record.raw, FIRST_ID in record.raw
                 for seq, entry in enumerate(record.entries, record.first_seq):
@@ -140,6 +154,18 @@ class Timeline:
                         if marker or seq <= point.last_seq or {each[0] for _, each in effects} - _IGNORED_LATER:
                             self._insert(self._events(seq, effects, marker))
                         self.restarted.update(restarted_queues(effects) if may_restart else ())
+        ends = [seqs[-1] if seqs else 0 for seqs in self.flushes]
+        if point.undone and max(ends) > point.last_seq:
+            self._add_overwrites(takewhile(lambda record: record.first_seq < max(ends), later()), ends)
+
+    def _add_overwrites(self, records: Iterable[Record], ends: list[int]) -> None:
+        """Add the later writes that another flush hides. `ends` has the last flush of each database.
+
+        Any other write shows in the live key, or in the entry that removed it."""
+        for seq, _, effects in entries_after(self._point.last_seq, records):
+            if not any(map(is_marker, effects)):
+                writes = [(db, each) for db, each in effects if each[0] in ("SET", "HSET") and seq < ends[db]]
+                self._insert((name, Event(seq, tuple(own))) for name, own in self._split(seq, writes).items())
 
     def by_key(self) -> Iterator[tuple[Name, Iterator[Event]]]:
         rows = self._table.execute("SELECT db, key, event FROM events ORDER BY db, key, seq, number")
@@ -153,10 +179,10 @@ class Timeline:
     def _marker_in(self, effects: Effects) -> Entry | None:
         found = None
         for db, effect in effects:
-            if effect[0] == "SET" and run_of(effect[1]):
-                self.markers.add((db, (found := effect)[1]))
-            elif effect[0] in ("DEL", "RENAME"):
-                self.markers.discard((db, effect[1]))
+            if is_marker((db, effect)):
+                self.markers.add((db, key_of(found := effect)))
+            elif effect[0] in ("DEL", "RENAME", "RENAMED"):
+                self.markers.discard((db, key_of(effect)))
         return found
 
     def _events(self, seq: int, effects: Effects, marker: Entry | None) -> Iterator[tuple[Name, Event]]:
@@ -175,7 +201,7 @@ class Timeline:
             if undone.deletions_only and removal.is_routine:
                 undoes_deletion = undoes_elements = False
         option = None if marker is None else self._option_in(marker)
-        has_ledger = marker is not None and run_of(marker[1]) in self._runs_with_ledgers
+        has_ledger = marker is not None and run_of(key_of(marker)) in self._runs_with_ledgers
         for name, own in self._split(seq, effects).items():
             # The elements in a ledger must not count twice.
             digests = b"" if has_ledger else None if option is None else digests_in(own)
@@ -198,14 +224,13 @@ class Timeline:
         for db, effect in effects:
             verb = effect[0]
             if verb in KEY_EFFECTS:
-                found.setdefault((db, effect[1]), []).append(effect)
-                if (db, effect[1]) in renamed:
+                found.setdefault(name := (db, key_of(effect)), []).append(effect)
+                if name in renamed:
                     self._renamed.apply([wrap(db, effect)])
             elif verb == "RENAME":
-                found.setdefault((db, effect[1]), []).append((RENAMED,))
-                found.setdefault((db, effect[2]), []).extend(
-                    [(RENAMED,), *(self._rename(db, effect) if renamed else ())]
-                )
+                for key in keys_of(effect):  # Both old values are gone, but no client has deleted them.
+                    found.setdefault((db, key), []).append(("RENAMED", key))
+                found[db, keys_of(effect)[1]].extend(self._rename(db, effect) if renamed else ())
             elif flushed := flushed_by(db, effect):
                 self._renamed.apply([wrap(db, effect)])
                 found = {name: own for name, own in found.items() if name[0] not in flushed}
@@ -216,7 +241,7 @@ class Timeline:
     def _rename(self, db: int, effect: Entry) -> Iterator[Entry]:
         """Return the effects that create the target, so that its replay needs no other key."""
         self._renamed.apply([wrap(db, effect)])
-        database, target = self._renamed.database(db), effect[2]
+        database, target = self._renamed.database(db), keys_of(effect)[1]
         return effects_of(target, database.get(target), database.expiries.time_of(target))
 
 

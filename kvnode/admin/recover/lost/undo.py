@@ -14,16 +14,17 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
-from kvclient.migration.pieces import HASH, LIST, SET, STREAM, ZSET, id_order
+from kvclient.job_libraries import resembles
+from kvclient.migration.pieces import HASH, LIST, SET, STREAM, STRING, ZSET, id_order
+from kvnode.admin.history.history import ignore_progress
 from kvnode.admin.history.narrow import Keys
 from kvnode.admin.recover.finding.point import RecoveryPoint, undone_by
-from kvnode.admin.recover.finding.removals import effects_in, removed_count
 from kvnode.admin.recover.finding.selection import Name, Tally
-from kvnode.admin.recover.lost.bullmq import queue_among
 from kvnode.admin.recover.lost.earlier import digests_in
 from kvnode.admin.recover.lost.list_replay import LIST_VERBS, Item, ListReplay, Rank
 from kvnode.admin.recover.lost.loss import STREAM_HEADER, Loss, effects_from, elements_of
-from kvnode.admin.recover.lost.timeline import RENAMED, Affected, Event, Timeline
+from kvnode.admin.recover.lost.scanning import Later
+from kvnode.admin.recover.lost.timeline import Affected, Event, Timeline
 from kvnode.admin.recover.values import ENTRIES, GROUPS, StoredKey, group_of, keys_in
 from kvnode.log.checkpoint import key_entries, place_of
 from kvnode.log.record import Record
@@ -33,35 +34,55 @@ from kvnode.store.types import stream_value as stream
 from kvnode.store.types.hashes import expires_ms_of
 from kvnode.store.types.registry import effects_of, type_name
 from kvnode.store.types.sorted_sets import logged_score
+from kvnode.store.verbs import DELETIONS, added_by, effects_in, key_of, removed_count, removed_names
+
+QUEUES = LIST, ZSET, STREAM
+_NAMED_REMOVALS = {"zset": "ZREM", "set": "SREM", "hash": "HDEL"}
 
 
 class Undo:
     """Finds what a recovery should write.
 
-    `again` ignores all that followed the undone entries. With `replace`, clients' later writes do not count.
-    After `lost` has ended, `recovered` has the keys that earlier recoveries wrote, and `superseded` those with elements
-    that clients have written or removed since."""
+    `again` ignores all that followed the undone entries. With `ignores_clients`, the later writes of clients do not
+    count. The tallies are complete once `lost` has ended."""
 
     def __init__(
         self, point: RecoveryPoint, affected: Affected, timeline: Timeline, *, replace: bool, again: bool
     ) -> None:
         self.point, self.affected, self.timeline = point, affected, timeline
         self.replaces, self.again = replace, again
-        self.recovered, self.superseded = Tally(), Tally()
+        self.ignores_clients = replace or again
+        self.recovered = Tally()
+        """The keys that earlier recoveries wrote."""
+        self.superseded = Tally()
+        """The keys with elements that clients have written or removed since."""
+        self.deleted = Tally()
+        """The keys that clients have created and deleted since."""
+        self.deleted_queues: list[Name] = []
+        """Those among them that may have held jobs."""
         self.reordered = Tally()
         """The lists whose lost elements were between two that remain."""
         self.scratch = KeySpace()
         self._left_pushes: Counter[int] = Counter()
         """By the hash of a list's name, its pushes at the head less those at the tail, up to the point."""
 
-    def lost(self, later: Iterable[Record], work: Path, report: Callable[[int], None]) -> Iterator[StoredKey]:
-        """Yield keys in order. `later` has the records after the point. Temporary files are left in `work`."""
-        point, affected = self.point, self.affected
+    def read_log(self, later: Later, work: Path) -> None:
+        """Fill the timeline. Temporary files are left in `work`."""
         self.timeline.add_log(later, self._renamed_keys(work / "renamed"))
+
+    def for_branch(self) -> Undo:
+        """Return the same undo for keys whose ids have restarted.
+
+        Safety: What clients have done to an equal key or element since then concerned another job or record."""
+        other = Undo(self.point, self.affected, self.timeline, replace=False, again=self.again)
+        other.ignores_clients = True
+        return other
+
+    def lost(self, place: Path, report: Callable[[int], None] = ignore_progress) -> Iterator[StoredKey]:
+        """Yield the lost keys in order. Temporary files are named after `place`."""
+        point, affected = self.point, self.affected
         keys = Keys(affected.scope.pattern, affected.names)
-        state = point.source.state_at(
-            point.seq, keys, place=work / "state", report=report, on_record=self._count_pushes
-        )
+        state = point.source.state_at(point.seq, keys, place=place, report=report, on_record=self._count_pushes)
         rows = (row for row in keys_in(key_entries(state.entries())) if affected.has(row[:2]))
         is_flushed = [
             point.undone is None or (seqs and point.undone.has_flush(seqs[0])) for seqs in self.timeline.flushes
@@ -75,7 +96,7 @@ class Undo:
             first = [*islice(events or (), 1)]
             if row and first and is_flushed[row.db] and self._brings_back(first[0], row):
                 self.recovered.add(row.db, [row.name])
-            else:
+            elif row or first[0].seq <= point.last_seq:
                 yield from _KeyReplay(self, name, row).run(chain(first, events or ()), self._left_pushes[hash(name)])
 
     def _brings_back(self, first: Event, row: StoredKey) -> bool:
@@ -96,7 +117,7 @@ class Undo:
         if self.point.undone and b"PUSH" in record.raw:
             for db, effect in chain.from_iterable(map(effects_in, record.entries)):
                 if effect[0] in ("LPUSH", "RPUSH"):
-                    self._left_pushes[hash((db, effect[1]))] += 1 if effect[0] == "LPUSH" else -1
+                    self._left_pushes[hash((db, key_of(effect)))] += 1 if effect[0] == "LPUSH" else -1
 
     def was_undone(self, option: str, type: bytes, seq: int) -> bool:
         """Return whether the recovery with `option` has dealt with what the entry `seq` removed.
@@ -136,8 +157,8 @@ class _KeyReplay:
         self._list = ListReplay()
         self._loss = Loss()
         self._seq = undo.point.seq
-        # Safety: In a queue whose ids have restarted, an equal element is another job.
-        self._ignores_clients = undo.again or undo.replaces or queue_among(undo.timeline.restarted, *name)
+        self._deleted: list[Loss] = []
+        """What a client's later deletion keeps out."""
         self._left_pushes = 0
         self._ranks: dict[bytes, Rank | None] = {}
         """The rank of each element that a list has lost, or None if it has lost several equal ones."""
@@ -157,11 +178,20 @@ class _KeyReplay:
             tail = remaining.tail_count([*loss.elements], min(loss.seqs.values()), is_pushed_left=is_left)
             undo.reordered.add(self._db, [self._key] * remaining.surrounds(loss.elements))
         self._clear()
+        self._count_deleted()
         undo.recovered.add(self._db, [self._key] * loss.was_recovered)
         undo.superseded.add(self._db, [self._key] * bool(loss.superseded))
         if loss.elements:
             effects = effects_from(loss.type, self._key, loss.elements)
             yield StoredKey(self._db, self._key, loss.expires_ms, effects, not loss.is_whole, tail)
+
+    def _count_deleted(self) -> None:
+        end_ms = self._undo.point.source.end_ms
+        if kept_out := [each for each in self._deleted if each.elements and not 0 < each.expires_ms <= end_ms]:
+            self._undo.deleted.add(self._db, [self._key])
+            # Safety: A worker may have read the queue and then deleted it, so the old jobs have not run.
+            if any(each.type in QUEUES for each in kept_out) and not resembles(self._key, "signals"):
+                self._undo.deleted_queues.append((self._db, self._key))
 
     def _flush_until(self, seq: int | None) -> None:
         """Apply the first flush since the last event. The key is missing at any further one."""
@@ -174,33 +204,61 @@ class _KeyReplay:
                 self._lose_all(self._undo.point.seq + 1)
             elif undone.has_flush(flushes[at]):
                 self._lose_all(flushes[at])
+            else:
+                self._loss.drop_overwritten()
             self._clear()
         self._seq = seq or self._seq
 
     def _apply(self, event: Event) -> None:
-        undo, loss = self._undo, self._loss
+        undo = self._undo
         if event.undoes_deletion and event.effects[-1][0] in ("DEL", "EVICT"):
             self._lose_all(event.seq)
             return
         # Safety: Workers may have consumed what an earlier recovery wrote, so the live key does not show it.
         if event.recovery is not None and event.digests != b"" and not undo.again:
-            loss.cancel(event.digests, partial(undo.was_undone, event.recovery, loss.type))
+            for loss in self._loss, *self._deleted:
+                loss.cancel(event.digests, partial(undo.was_undone, event.recovery, loss.type))
         self._load()
         is_undone = event.undoes_elements and bool(self._list.items or undo.scratch.lookup(self._key) is not None)
-        supersedes = not (is_undone or self._ignores_clients) and event.recovery is None
+        supersedes = not (is_undone or undo.ignores_clients) and event.recovery is None
         for effect in event.effects:
             verb = effect[0]
-            if verb in ("DEL", "EVICT", RENAMED, "SET"):
+            if verb == "EMPTY" and (is_undone or self._list.items):
+                effect = self._as_removal(effect)
+                verb = effect[0]
+            if verb in DELETIONS:
+                if supersedes:
+                    self._let_deletion_win(verb)
                 self._clear()
-            if verb in LIST_VERBS:
+            elif verb in LIST_VERBS:
                 self._apply_to_list(event, effect, is_undone=is_undone, supersedes=supersedes)
             elif verb in ("EXPIREAT", "PERSIST"):
                 self._expires_ms = effect[2] if verb == "EXPIREAT" else 0
-            elif verb not in ("DEL", "EVICT", RENAMED):
+            else:
+                if verb == "SET":
+                    self._clear()
                 if supersedes:
-                    _supersede(loss, effect)
+                    _supersede(self._loss, effect)
                 if event.seq <= undo.point.last_seq:
                     self._apply_to_scratch(event, effect, is_undone=is_undone)
+
+    def _as_removal(self, emptying: Entry) -> Entry:
+        """Return an effect that removes the same elements as an EMPTY."""
+        if self._list.items:
+            return "LPOP", self._key, len(self._list.items)
+        value = self._undo.scratch.lookup(self._key)
+        if value is None or (type := type_name(value)) not in _NAMED_REMOVALS:
+            return emptying
+        return _NAMED_REMOVALS[type], self._key, *elements_of([*effects_of(self._key, value)])
+
+    def _let_deletion_win(self, verb: str) -> None:
+        """Keep the lost value out, because a client has created the key again and it is gone once more.
+
+        Safety: This would have deleted the old value too, as a logout does. A collection that was emptied,
+        renamed or evicted has lost only its new elements, but in a string or a hash those had replaced the old ones."""
+        if self._loss.elements and (verb == "DEL" or self._loss.type in (STRING, HASH)):
+            self._deleted.append(self._loss)
+            self._loss = Loss()
 
     def _apply_to_list(self, event: Event, effect: Entry, *, is_undone: bool, supersedes: bool) -> None:
         is_clients = event.recovery is None
@@ -219,7 +277,9 @@ class _KeyReplay:
         scratch = self._undo.scratch
         if is_undone and removed_count(effect):
             value = scratch.lookup(self._key)
-            if lost := {name: each for name, each in _removed(value, effect).items() if self._undoes(event, name)}:
+            if lost := {
+                name: each for name, each in removed_elements(value, effect).items() if self._undoes(event, name)
+            }:
                 self._loss.add(event.seq, type_name(value).encode(), self._expires_ms, lost, is_whole=False)
         scratch.apply([effect])
         if scratch.lookup(self._key) is None:
@@ -264,7 +324,7 @@ class _KeyReplay:
                 pass
 
 
-def _removed(value: Any, effect: Entry) -> dict[Any, Any]:
+def removed_elements(value: Any, effect: Entry) -> dict[Any, Any]:
     """Return the elements that an effect is about to remove, as in loss.py. A stream's groups come with its entries."""
     verb, _, *operands = effect
     if verb == "SREM":
@@ -285,16 +345,20 @@ def _removed(value: Any, effect: Entry) -> dict[Any, Any]:
 
 
 def _supersede(loss: Loss, effect: Entry) -> None:
-    """Safety: What a client has removed stays removed. A member that was added again is live, or was removed."""
-    verb, _, *operands = effect
-    if verb in ("HDEL", "SREM"):
-        loss.supersede(HASH if verb == "HDEL" else SET, operands)
+    """Let a client's effect win over the lost elements that it names.
+
+    Safety: What a client has removed stays removed. A member that was added again is live, or was removed."""
+    verb = effect[0]
+    if verb in ("SET", "HSET"):
+        loss.overwrite(*((STRING, [None]) if verb == "SET" else (HASH, added_by(effect))))
+    elif verb in ("HDEL", "SREM"):
+        loss.supersede(HASH if verb == "HDEL" else SET, removed_names(effect))
     elif verb == "ZADD":
-        loss.supersede(ZSET, operands[1::2])
+        loss.supersede(ZSET, added_by(effect))
     elif verb == "XDEL":
-        loss.supersede(STREAM, [(ENTRIES, _packed_id(id)) for id in operands])
+        loss.supersede(STREAM, [(ENTRIES, _packed_id(id)) for id in removed_names(effect)])
     elif verb == "XDELGROUP" and loss.type == STREAM:
-        loss.supersede(STREAM, [name for name in loss.elements if group_of(*name) == operands[0]])
+        loss.supersede(STREAM, [name for name in loss.elements if group_of(*name) == effect[2]])
 
 
 def _packed_id(id: bytes) -> bytes:

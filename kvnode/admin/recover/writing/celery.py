@@ -17,22 +17,26 @@ from kvclient.migration.servers.server import Server
 from kvnode.admin.recover.lost.loss import effects_from, elements_of
 from kvnode.admin.recover.values import StoredKey
 
+_UNACKED = CELERY.part("unacked")
 _FINISHED = b'{"status": "SUCCESS"', b'{"status": "FAILURE"'
 """How the result of a finished task starts."""
 
 
 def without_finished_tasks(server: Server, rows: Iterable[StoredKey]) -> Iterator[StoredKey]:
-    """Celery itself removes the members of `unacked_index` that have no task."""
+    """Yield `rows` without those tasks. Celery itself removes the members of `unacked_index` that have no task."""
     for row in rows:
-        if row.name != CELERY.part("unacked") or row.type != HASH:
+        if not row.name.endswith(_UNACKED) or row.type != HASH:
             yield row
             continue
         tasks = elements_of(row.effects)
         keys = {tag: key for tag, (message, _) in tasks.items() if (key := _result_key(message))}
-        starts = server.each(row.db, for_each([*keys.values()], b"GETRANGE", b"0", b"%d" % (len(_FINISHED[0]) - 1)))
-        for tag, start in zip(keys, starts, strict=True):
-            if start in _FINISHED:
-                del tasks[tag]
+        # The option global_keyprefix precedes both names, but the result backend may add an underscore, or lack it.
+        for prefix in {(start := row.name.removesuffix(_UNACKED)), start + b"_" * bool(start), b""}:
+            names = [prefix + key for key in keys.values()]
+            starts = server.each(row.db, for_each(names, b"GETRANGE", b"0", b"%d" % (len(_FINISHED[0]) - 1)))
+            for tag, text in zip(keys, starts, strict=True):
+                if text in _FINISHED:
+                    tasks.pop(tag, None)
         if tasks:
             yield row._replace(effects=effects_from(HASH, row.name, tasks))
 

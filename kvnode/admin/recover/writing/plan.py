@@ -5,29 +5,22 @@ A key that is left alone during the preview is left out of the plan. If a client
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack
 from dataclasses import dataclass, field
 from itertools import chain
 from pathlib import Path
 
-from kvclient.migration.pieces import HASH, LIST, SET, STREAM, STRING, ZSET
+from kvclient.migration.pieces import LIST, STREAM, STRING
 from kvclient.migration.servers.server import Server
 from kvnode.admin.recover.finding.selection import Name, Tally
-from kvnode.admin.recover.frames import read_frames, writing_frames
-from kvnode.admin.recover.lost.bullmq import Queues
+from kvnode.admin.recover.frames import writing_frames
 from kvnode.admin.recover.lost.job_data import MissingData
 from kvnode.admin.recover.lost.undo import Undo
-from kvnode.admin.recover.values import StoredKey, batches_of, ends_ms, stored_key
-from kvnode.admin.recover.writing.celery import without_finished_tasks
+from kvnode.admin.recover.values import StoredKey, batches_of, ends_ms
+from kvnode.admin.recover.writing.conflicts import Conflicts
 from kvnode.admin.recover.writing.differences import Change, change_of, differing, live_types, lowered_integers
 from kvnode.admin.recover.writing.merging import steps_of
-from kvnode.admin.recover.writing.rq import WaitingJobs
-from kvnode.node.cache.rules import CacheRules
 
-STAGES = {STRING: 0, HASH: 0, SET: 1, ZSET: 2, STREAM: 3, LIST: 4}
-"""Safety: A job's data is written before the key that makes a worker run it. A worker drops a job that has no data."""
 CHANGES_SHOWN = 10
 
 
@@ -51,7 +44,13 @@ class Preview:
     recovered: Tally = field(default_factory=Tally)
     superseded: Tally = field(default_factory=Tally)
     reordered: Tally = field(default_factory=Tally)
-    unqueued: Tally = field(default_factory=Tally)
+    deleted: Tally = field(default_factory=Tally)
+    deleted_queues: list[Name] = field(default_factory=list)
+    unqueued: list[Name] = field(default_factory=list)
+    paused: Tally = field(default_factory=Tally)
+    for_branch: Tally = field(default_factory=Tally)
+    in_other_branch: Tally = field(default_factory=Tally)
+    conflicts: Conflicts = field(default_factory=Conflicts)
     queued: int = 0
     """The number of elements that lists get."""
     changes: list[Change] = field(default_factory=list)
@@ -63,7 +62,7 @@ class Preview:
     types: set[bytes] = field(default_factory=set)
     databases: set[int] = field(default_factory=set)
     counters: int = 0
-    """The number of steps at the start of the plan that write BullMQ's counters."""
+    """The number of steps at the start of the plan that write counters, which clients must not have restarted."""
     steps: int = 0
 
     @property
@@ -71,79 +70,26 @@ class Preview:
         return self.missing.count + self.merged.count + self.replaced.count
 
 
-def read_batches(path: Path) -> Iterator[list[StoredKey]]:
-    return ([*map(stored_key, batch)] for batch in read_frames(path))
-
-
 class Planner:
-    """Makes one plan. Its methods raise the errors of Server and Undo, and leave temporary files in `work`."""
+    """Makes one plan, and completes its preview. Its methods raise the errors of Server."""
 
-    def __init__(self, server: Server, undo: Undo, work: Path, skipped: CacheRules, *, merge: bool) -> None:
-        self._skipped = skipped
-        self._server, self._undo, self._merge = server, undo, merge
-        self._stages = [work / f"stage-{number}" for number in sorted(set(STAGES.values()))]
-        self._queues = Queues(self._was_deleted)
+    def __init__(self, server: Server, undo: Undo, preview: Preview, *, merge: bool) -> None:
+        self._server, self._undo, self.preview, self._merge = server, undo, preview, merge
         self._missing_data = MissingData()
-        self.preview = Preview(recovered=undo.recovered, superseded=undo.superseded, reordered=undo.reordered)
 
-    def _was_deleted(self, db: int) -> bool:
-        undone = self._undo.point.undone
-        return undone is not None and not any(seq in undone for seq in self._undo.timeline.flushes[db])
-
-    def write(self, path: Path, lost: Iterable[StoredKey]) -> None:
-        preview, queues = self.preview, self._queues
-        waiting = WaitingJobs()
-        if self._skipped.is_declared:
-            lost = self._without_cache(lost)
-        if self._undo.point.undone and not self._undo.again:
-            lost = without_finished_tasks(self._server, lost)
-        self._sort(map(waiting.examine, map(queues.examine, lost)))
-        if self._undo.point.undone:
-            preview.unqueued = waiting.in_no_queue(self._server, self._undo.affected.scope)
-        if not self._undo.replaces:
-            queues.find_collisions(self._server, self._undo.timeline.restarted, is_undo=bool(self._undo.point.undone))
-        preview.resumed = queues.resumed - queues.colliding
+    def write(self, path: Path, counters: Iterable[list[StoredKey]], others: Iterable[list[StoredKey]]) -> None:
         with writing_frames(path) as append:
-            # Safety: Once its counter is back, a queue's new jobs cannot take the ids of the old ones.
-            for counter in queues.counters.values():
-                for steps in self._steps([counter]):
+            for batch in counters:
+                for steps in self._steps(batch, is_counter=True):
                     append(steps)
-            preview.counters = preview.steps
-            for batch in chain.from_iterable(map(read_batches, self._stages)):
-                rest = [row for row in batch if not queues.is_counter(row)] if queues.counters else batch
-                for steps in self._steps(rest):
+            self.preview.counters = self.preview.steps
+            for batch in others:
+                for steps in self._steps(batch, is_counter=False):
                     append(steps)
 
-    def _without_cache(self, lost: Iterable[StoredKey]) -> Iterator[StoredKey]:
-        """Safety: Deleting a missing key logs nothing, so the log does not show that a value was invalidated since."""
-        for row in lost:
-            if self._skipped.covers(row.db, row.name, row.expires_ms > 0):
-                self.preview.cached.add(row.db, [row.name])
-            else:
-                yield row
-
-    def colliding_keys(self) -> Iterator[StoredKey]:
-        parts = [filter(self._queues.collision_of, chain.from_iterable(read_batches(path))) for path in self._stages]
-        return iter(heapq.merge(*parts, key=lambda row: row[:2]))
-
-    def _sort(self, lost: Iterable[StoredKey]) -> None:
-        with ExitStack() as stack:
-            files = [stack.enter_context(writing_frames(path)) for path in self._stages]
-            for batch in batches_of(lost):
-                parts: list[list[StoredKey]] = [[] for _ in files]
-                for row in batch:
-                    parts[STAGES[row.type]].append(row)
-                for append, part in zip(files, parts, strict=True):
-                    if part:
-                        append(part)
-
-    def _steps(self, batch: list[StoredKey]) -> Iterator[list[StoredKey]]:
-        preview, queues = self.preview, self._queues
-        if queues.colliding:
-            collisions = [*map(queues.collision_of, batch)]
-            preview.colliding.update(filter(None, collisions))
-            batch = [row for row, collision in zip(batch, collisions, strict=True) if not collision]
-        if not batch or not (chosen := self._choose(batch)):
+    def _steps(self, batch: list[StoredKey], *, is_counter: bool) -> Iterator[list[StoredKey]]:
+        preview = self.preview
+        if not (chosen := self._choose(batch, is_counter=is_counter)):
             return
         preview.databases.add(chosen[0].db)
         preview.types.add(chosen[0].type)
@@ -154,7 +100,7 @@ class Planner:
             preview.steps += len(steps)
             yield steps
 
-    def _choose(self, batch: list[StoredKey]) -> list[StoredKey]:
+    def _choose(self, batch: list[StoredKey], *, is_counter: bool) -> list[StoredKey]:
         preview, db, now_ms = self.preview, batch[0].db, self._server.now_ms()
         types = live_types(self._server, db, [row.name for row in batch])
         # A key that has only lost elements may have a later expiry time by now.
@@ -167,7 +113,8 @@ class Planner:
             batch = [row for row in batch if row.name not in held]
         missing = [row for row in batch if row.name not in types]
         preview.missing.add(db, [row.name for row in missing])
-        if self._merge:  # A queue with idle workers is missing most of the time, and may exist when it is written.
+        # A queue with idle workers is missing most of the time, and may exist when it is written.
+        if self._merge and not is_counter:
             missing = [
                 row._replace(merges=row.merges or (row.type != STREAM and self._can_merge(row))) for row in missing
             ]
@@ -175,7 +122,9 @@ class Planner:
         return [*missing, *self._choose_existing(existing, types)] if existing else missing
 
     def _can_merge(self, row: StoredKey) -> bool:
-        """Safety: A list as it was at some time also has the jobs that have run since, or are still in it."""
+        """Return whether old elements can be added to the live key.
+
+        Safety: A list as it was at some time also has the jobs that have run since, or are still in it."""
         return row.type != STRING and (row.type != LIST or self._undo.point.undone is not None)
 
     def _choose_existing(self, rows: list[StoredKey], types: dict[bytes, bytes]) -> Iterator[StoredKey]:

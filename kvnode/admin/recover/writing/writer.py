@@ -130,7 +130,7 @@ class Writer:
     def _as_msetnx(self, batch: list[StoredKey], done: int) -> bytes | None:
         """MSETNX is much faster than a command for each key. It also creates the next marker, unless a key exists."""
         strings = [value for row in batch if (value := row.plain_string) is not None]
-        if self._replace or len(strings) < len(batch) or done < self._job.counters:
+        if self._replace or len(strings) < len(batch):
             return None
         pairs = [word for row, value in zip(batch, strings, strict=True) for word in (row.name, value)]
         marker = self._names[batch[0].db] + STEP_SUFFIX, self._markers.value(done + len(batch))
@@ -192,10 +192,11 @@ class Writer:
         if not steps:
             return
         db, outcome = steps[0].row.db, self.outcome
-        is_counter = steps[0].number <= self._job.counters and not self._replace
+        last_counter = 0 if self._replace else self._job.counters
+        counters = {step.row.name: step.number for step in steps if step.number <= last_counter and not step.row.merges}
         # Safety: A merge sets the old TTL only on a key that it creates. A busy key would abort every WATCH.
         expiring = {step.row.name for step in steps if step.row.merges and step.row.expires_ms}
-        watched = [steps[0].row.name] if is_counter else [*expiring - live_types(self._server, db, [*expiring]).keys()]
+        watched = [*counters, *expiring - live_types(self._server, db, [*expiring]).keys()]
         left = steps
         sent: list[tuple[_Step, list[bytes]]] = []
 
@@ -204,8 +205,8 @@ class Writer:
             now_ms = self._server.now_ms()
             missing = {key for key, exists in zip(watched, exist, strict=True) if not exists}
             left = [step for step in steps if step.number > done]
-            if left and is_counter and not missing:
-                raise OutdatedPlan("a BullMQ producer has restarted the ids of its jobs since the preview")
+            if any(number > done and key not in missing for key, number in counters.items()):
+                raise OutdatedPlan("a client has restarted a counter since the preview")
             # Safety: With --replace, an expiry time in the past would delete the current key.
             sent = [(step, _commands(step, now_ms, missing)) for step in left if not 0 < ends_ms(step.row) <= now_ms]
             return [*(each for _, commands in sent for each in commands), self._advance(steps[-1])] if sent else []

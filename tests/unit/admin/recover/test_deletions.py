@@ -3,7 +3,8 @@
 import pytest
 
 from kvclient.migration.pieces import temporary_name
-from kvnode.admin.recover.finding.deletions import ELEMENT_SPANS_MAX, LISTED_MAX, Kind, flush_seqs, recent_deletions
+from kvnode.admin.recover.finding.deletions import ELEMENT_SPANS_MAX, LISTED_MAX, Kind, recent_deletions
+from kvnode.admin.recover.finding.flushes import flush_seqs
 from kvnode.admin.recover.finding.selection import Scope
 from kvnode.cli.timestamps import parse_age
 from tests.support.undoing import log

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvnode.admin.formatting import moment
-from tests.support.cli.recovering import commands_in, saved
+from tests.support.cli.recovering import ASK, commands_in, saved
 from tests.support.cli.virtual_recovery import RecoveryTools
 
 
@@ -45,7 +45,7 @@ def addresses(request, tools, monkeypatch):
 
 def test_recover_finds_a_point_that_only_other_members_retain(tools, before_flush, addresses):
     client = tools.client("B")
-    assert commands_in(tools.run("recover")) == [["--undo", str(before_flush.seq + 1)]]
+    assert commands_in(tools.run("recover")) == [["--undo", str(before_flush.seq + 1), *ASK]]
     for point in ("--undo flush", f"--until-seq {before_flush.seq}", f"--until-time {before_flush.time}"):
         for log in saved("*.backup"):
             log.unlink()

@@ -13,6 +13,7 @@ from kvclient.migration.servers.server import Interrupted, Server
 from kvnode.admin.recover import folder
 from kvnode.admin.recover.writing import writer
 from tests.support.cli.recovering import (
+    ASK,
     COMPACTING,
     LARGE,
     UNDO,
@@ -309,7 +310,7 @@ def test_backups_directories_and_archives_are_sources(tools, client):
         client.delete("list")
         assert "Recovered 1 key." in recover(source, *UNDO, "--again")
     for source in ("with log", "copy", "archive"):
-        assert commands_in(recover(source)) == [[source, "--undo", str(seq + step)] for step in (1, 2)]
+        assert commands_in(recover(source)) == [[source, "--undo", str(seq + step), *ASK] for step in (1, 2)]
         for *point, count in (("--until-seq", seq, 2), ("--undo", f"{seq + 1}-{seq + 2}", 2)):
             client.flushall()
             recover(source, *point, "--yes", "--again")
@@ -335,7 +336,7 @@ def test_nothing_is_written_without_consent_or_after_a_slip(client):
     write_keys(client, "string")
     client.flushall()
     seq = seq_of(client)
-    assert commands_in(recover("--undo", "flush", code=2)) == [["--undo", str(seq), "--yes"]]
+    assert commands_in(recover("--undo", "flush", code=2)) == [["--undo", str(seq), "--yes", *ASK]]
     for words, text in {
         "": "--yes needs",
         "--undo 5-3": "'5-3' is not a seq",

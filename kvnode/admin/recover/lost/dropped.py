@@ -1,0 +1,127 @@
+"""Finds the deleted keys whose ids have left their queues, and do not return with them.
+
+A worker that takes an id while its key is missing drops the id. Recovering the key does not bring that back.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from kvclient.migration.pieces import HASH, LIST, STRING, ZSET
+from kvnode.admin.history.narrow import Keys
+from kvnode.admin.recover.finding.point import RecoveryPoint, undone_by
+from kvnode.admin.recover.finding.removals import QUEUE_TYPES
+from kvnode.admin.recover.finding.selection import Name, Scope
+from kvnode.admin.recover.lost.list_replay import LIST_VERBS, ListReplay
+from kvnode.admin.recover.lost.named_keys import elements_in, endings_of
+from kvnode.admin.recover.lost.scanning import Later, entries_after, mistake_times
+from kvnode.admin.recover.lost.undo import removed_elements
+from kvnode.admin.recover.markers import is_marker
+from kvnode.admin.recover.values import Rows, keys_in
+from kvnode.log.checkpoint import key_entries
+from kvnode.store.effects import Entry
+from kvnode.store.keyspace import KeySpace
+from kvnode.store.verbs import added_by, deletes_key, flushed_by, key_of, keys_of, removed_count, value_type
+
+
+def in_no_queue(
+    point: RecoveryPoint, scope: Scope, lost: Rows, later: Later, place: Path, *, after_seq: int = 0
+) -> list[Name]:
+    """Return those among the `lost` keys, for the removals after `after_seq`. Temporary files are named after `place`.
+
+    The undone entries of a queue outside `scope` do not count, because another run may still recover it."""
+    if not (names := _shortened(point, later, after_seq)):
+        return []
+    ids = {hash((row.db, id)) for row in lost(STRING, HASH) for id in endings_of(row.name)}
+    if not ids or not (left := _departures(point, scope, later, names, ids, place)):
+        return []
+    for row in lost(LIST, ZSET):
+        for id in elements_in(row):
+            left.get((row.db, id), {}).pop(row.name, None)
+    seqs = {
+        row[:2]: seq
+        for row in lost(STRING, HASH)
+        if (seq := max(max(left.get((row.db, id), {}).values(), default=0) for id in endings_of(row.name))) > after_seq
+    }
+    return sorted(seqs.keys() - _handled(point, later, seqs)) if seqs else []
+
+
+def _shortened(point: RecoveryPoint, later: Later, after_seq: int) -> set[Name]:
+    """Return the lists and sorted sets that have lost elements, and the other keys that the mistake has deleted."""
+    undone, times = undone_by(point.option), mistake_times(point)
+    return {
+        (db, key_of(effect))
+        for seq, time_ms, effects in entries_after(max(point.seq, after_seq), later())
+        for db, effect in effects
+        if (value_type(effect) in QUEUE_TYPES and removed_count(effect))
+        or effect[0] == "EMPTY"
+        or (effect[0] == "DEL" and time_ms in times and seq not in undone)
+    }
+
+
+def _departures(
+    point: RecoveryPoint, scope: Scope, later: Later, names: set[Name], ids: set[int], place: Path
+) -> dict[Name, dict[bytes, int]]:
+    """Return the queues that each of `ids` has left for good, each with the seq of that removal."""
+    queues, undone = _Queues(), undone_by(point.option)
+    for row in keys_in(key_entries(point.source.state_at(point.seq, Keys(names=names), place=place).entries())):
+        for effect in row.effects if row[:2] in names else ():
+            queues.apply(row.db, effect)
+    left: defaultdict[Name, dict[bytes, int]] = defaultdict(dict)
+    others: set[tuple[int, bytes, bytes]] = set()  # An equal id that is pushed after the mistake is another job's.
+    for seq, _, effects in entries_after(point.seq, later()):
+        for db, effect in effects:
+            if effect[0] == "RENAME" or flushed_by(db, effect):  # What these keys hold from now on is not known.
+                flushed = flushed_by(db, effect)
+                names = {each for each in names if each[0] not in flushed} - {(db, key) for key in keys_of(effect)}
+            elif keys_of(effect) and (db, key := key_of(effect)) in names:
+                is_capped = any(added_by(each) and key_of(each) == key for _, each in effects)
+                counts = not is_capped and (seq not in undone or scope.has(db, key))
+                for id in queues.apply(db, effect):
+                    if counts and hash((db, id)) in ids and (db, key, id) not in others:
+                        left[db, id][key] = seq
+                for id in added_by(effect):
+                    if hash((db, id)) in ids and not left[db, id].pop(key, 0) and seq > point.last_seq:
+                        others.add((db, key, id))
+    return {name: seqs for name, seqs in left.items() if seqs}
+
+
+def _handled(point: RecoveryPoint, later: Later, seqs: dict[Name, int]) -> Iterator[Name]:
+    """Yield the keys that existed when their ids were taken, at `seqs`, as a write or an earlier recovery shows."""
+    undone, missing = undone_by(point.option), set()
+    for seq, _, effects in entries_after(point.seq, later()):
+        for db, effect in effects:
+            if keys_of(effect) and (name := (db, key_of(effect))) in seqs:
+                if deletes_key(effect) and seq in undone:
+                    missing.add(name)
+                elif seq >= seqs[name] if name not in missing else seq < seqs[name] and any(map(is_marker, effects)):
+                    yield name
+
+
+class _Queues:
+    """Replays lists and sorted sets."""
+
+    def __init__(self) -> None:
+        self._lists: defaultdict[Name, ListReplay] = defaultdict(ListReplay)
+        self._sorted_sets: defaultdict[int, KeySpace] = defaultdict(KeySpace)
+
+    def apply(self, db: int, effect: Entry) -> Iterable[bytes]:
+        """Return the elements that an effect removes, unless they live on under another name."""
+        verb, key = effect[0], key_of(effect)
+        if verb in LIST_VERBS:
+            return [item.value for item in self._lists[db, key].apply(effect, 0)]
+        sorted_sets = self._sorted_sets[db]
+        value = sorted_sets.lookup(key)
+        if deletes_key(effect):
+            removed = [item.value for item in self._lists.pop((db, key), ListReplay()).items]
+            if value is not None:
+                removed += value.names_between(0, value.count)
+                sorted_sets.apply([effect])
+            return () if verb == "RENAMED" else removed
+        if verb == "ZADD" or (value_type(effect) == "zset" and value is not None):
+            members = [*removed_elements(value, effect)] if removed_count(effect) else []
+            sorted_sets.apply([effect])
+            return members
+        return ()

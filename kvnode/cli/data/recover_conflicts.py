@@ -1,0 +1,69 @@
+"""Lets the operator settle the conflicts of `kvnode recover`: on a terminal by a question, elsewhere by commands."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sys
+from contextlib import suppress
+
+import click
+
+from kvclient.cli.terminal import echo
+from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.recover.folder import Job
+from kvnode.admin.recover.writing.conflicts import Conflicts, OnConflict
+from kvnode.admin.recover.writing.triage import Choice
+from kvnode.cli.data.recover_report import command_line
+
+WRITE_COUNTERS = "If these counters are only statistics, write anyway"
+WRITE_QUEUES = "If those keys are not the data of jobs, write anyway"
+SOME = (
+    "If a counter numbers jobs or records, send it and all keys that use its ids to a branch. To do so, add "
+    "--to-branch PATTERN for each group of them, such as 'jobs:*'."
+)
+WIDER = (
+    "If the jobs need those keys, let them go to the same place: widen --match or --to-branch, or first undo the "
+    "deletion of the keys, which the command lists without a point."
+)
+CACHE = "If the jobs need those cache keys, write the cache too, whose other values may be outdated"
+ALL = "If you are unsure, send all keys to a branch, where a worker can run the old jobs"
+
+
+def choose(job: Job, conflicts: Conflicts, earlier: Choice) -> Choice:
+    """Return the operator's choice, which the commands printed from now on carry. Raises Refusal or Failure."""
+    advice = [f"{WRITE_COUNTERS if conflicts.restarts else WRITE_QUEUES}:\n  {_command(job, on_conflict='write')}"]
+    advice += [SOME] * bool(conflicts.restarts)
+    advice += [WIDER] * any(not each.is_cache for each in conflicts.without_data)
+    if any(each.is_cache for each in conflicts.without_data):
+        advice.append(f"{CACHE}:\n  {_command(job, include_cache=True)}")
+    advice.append(f"{ALL}:\n  {_command(job, on_conflict='branch')}")
+    if not sys.stdin.isatty():
+        raise Refusal("\n".join(["nothing was written, because the log cannot settle the conflicts above.", *advice]))
+    echo("\n".join(["The log cannot settle the conflicts above.", *advice]), err=True)
+    answer = _answer("Write anyway (w), send some keys to a branch (s), send all (a), or quit (q)? ").lower()
+    choice = None
+    if answer in ("w", "write", "a", "all"):
+        choice = Choice(OnConflict.WRITE if answer[0] == "w" else OnConflict.BRANCH, earlier.patterns)
+    elif answer in ("s", "some") and (patterns := _patterns(_answer("Patterns for the branch, separated by spaces: "))):
+        choice = Choice(OnConflict.ASK, (*earlier.patterns, *patterns))
+    if choice is None:
+        raise Failure("nothing was written")
+    given = click.get_current_context().params
+    given["on_conflict"], given["to_branch"] = choice.on_conflict.value, tuple(map(os.fsdecode, choice.patterns))
+    return choice
+
+
+def _command(job: Job, **changes: object) -> str:
+    return command_line(job.option, **changes)
+
+
+def _answer(question: str) -> str:
+    echo(question, nl=False, err=True)
+    return sys.stdin.readline().strip()
+
+
+def _patterns(text: str) -> list[bytes]:
+    with suppress(ValueError):  # A quote is not closed.
+        return [*map(os.fsencode, shlex.split(text))]
+    return []
