@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from kvclient.migration.follow.other_writers import seq_of
 from kvclient.migration.servers.server import Server
 from kvclient.replies import ErrorReply
-from kvnode.admin.recover.finding.selection import Name
+from kvnode.admin.history.narrow import Name
 from kvnode.admin.recover.markers import STEM, run_of
 from kvnode.store.verbs import flushed_by
 
