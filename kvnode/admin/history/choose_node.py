@@ -75,7 +75,7 @@ def choose_node(connector: Connector, address: Address, given: Sequence[Address]
     """
     name = str(address)
     try:
-        info, warning = _info_after_read(connector, name)
+        info, warning = info_after_read(connector, name)
         cluster = _cluster_id(connector, name, info)
     except (NoAnswer, KVError) as error:
         _refuse_peer_port(connector, address)
@@ -186,7 +186,7 @@ def _info_if_serving(connector: Connector, address: Address, seen: NodeInfo, clu
     """Return the node's INFO if it is a voter and answers a linearizable read. `seen` is its earlier INFO."""
     with suppress(NoAnswer, Denied, KVError):
         if seen.leader and _is_voter(seen):
-            info, warning = _info_after_read(connector, str(address))
+            info, warning = info_after_read(connector, str(address))
             if (
                 not warning
                 and info.checkpoint_seq is not None
@@ -196,7 +196,7 @@ def _info_if_serving(connector: Connector, address: Address, seen: NodeInfo, clu
     return None
 
 
-def _info_after_read(connector: Connector, name: str) -> tuple[NodeInfo, str]:
+def info_after_read(connector: Connector, name: str) -> tuple[NodeInfo, str]:
     """Return the node's INFO after a linearizable read, and a warning if the read failed.
 
     A leader confirms reads only after it has committed in its term. So if the term and the process are the same before

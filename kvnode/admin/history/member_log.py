@@ -31,10 +31,11 @@ class MemberLog:
     def outline(self) -> Outline:
         return outline_of_member(self.node, self._fetch)
 
-    def checkpoint_outline(self) -> Outline | None:
-        """Outline its newest checkpoint, which stands in for the log that it has compacted."""
+    def checkpoint_outline(self, *, is_oldest: bool = False) -> Outline | None:
+        """Outline its newest or oldest checkpoint, which stands in for the log that it has compacted."""
         with suppress(Failure, BadRecord), self._connect() as member:
-            return Outline(checkpoint_header(bytes(member.fetch_checkpoint(0, 0).records)).end, claims=self.claims)
+            piece = member.fetch_checkpoint(int(is_oldest), 0)
+            return Outline(checkpoint_header(bytes(piece.records)).end, claims=self.claims)
         return None
 
     def claims(self, *, is_linearizable: bool = False) -> dict[int, int] | None:

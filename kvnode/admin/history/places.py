@@ -28,7 +28,7 @@ from kvclient.cluster.view import Answer, ClusterView
 from kvclient.identity import IDENTITY_VARIABLE
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.directory_info import require_data_directory
-from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.errors import Failure, NoAnswer, Refusal
 from kvnode.admin.history.archive.catalog import MissingRange
 from kvnode.admin.history.archive.histories import split_history
 from kvnode.admin.history.archive.names import ANY_VERSION, CHECKPOINTS, LOG
@@ -36,11 +36,13 @@ from kvnode.admin.history.archive.reader import ArchiveReader, download_director
 from kvnode.admin.history.archive.stores.opening import is_url, open_store
 from kvnode.admin.history.archive.stores.patient import PatientStore
 from kvnode.admin.history.backup_file import VerifiedBackup
-from kvnode.admin.history.choose_node import BackupPlan, choose_among
+from kvnode.admin.history.choose_node import BackupPlan, choose_among, info_after_read
 from kvnode.admin.history.data_dir import DirectoryScan, NoStateError, scan_directory
 from kvnode.admin.history.download import download
-from kvnode.admin.history.history import History, IndexedRecords
+from kvnode.admin.history.history import History, IndexedRecords, end_of
+from kvnode.admin.history.member_log import MemberLog
 from kvnode.admin.history.point import NEWEST, Point
+from kvnode.admin.history.relation import Outline
 from kvnode.admin.history.restore_point import seq_at, seq_in_archive
 from kvnode.admin.paths import path_of
 from kvnode.admin.reporter import Reporter
@@ -53,6 +55,7 @@ from kvnode.log.record import SEQ_MAX, BadRecord, Record
 
 RECENT_MS = 24 * 3600 * 1000
 """How much of an archive counts as recent, at least."""
+NO_LEADER = "the cluster has lost its leader; repeat the command"
 PACKED = {0: (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh", b"PK\x03\x04"), 257: (b"ustar",)}
 """The magic numbers of tar, zip and compressed files, by offset."""
 
@@ -265,6 +268,11 @@ class Archive(Place):
                 self._reporter.warn(f"{self}: {missing}")
         return self.read_range(first_seq, span.last_seq)
 
+    def last_position(self) -> RecordEnd | None:
+        """Return the end of the last record, which a history of an earlier point does not reach."""
+        found = (item for item in self.reader.items(self.reader.catalog.last_seq) if not isinstance(item, MissingRange))
+        return next((end_of(item.record) for item in found), None)
+
     def read_newest(self) -> History:
         last_seq, source = self.reader.catalog.last_seq, self.reader.newest_readable()
         if source.end.seq < last_seq:
@@ -293,7 +301,7 @@ class RunningCluster(Place):
         """Download all of the retained log. Safety: It has only committed records, so this needs a quorum."""
         plan = self._choose(self._members)
         if not plan.is_committed:
-            raise Failure("the cluster has lost its leader; repeat the command")
+            raise Failure(NO_LEADER)
         return self._download(plan, from_oldest=True)
 
     def read(self, point: Point = NEWEST) -> History:
@@ -316,6 +324,23 @@ class RunningCluster(Place):
 
     def read_recent(self) -> History:
         return self.save().read()
+
+    def outline(self) -> Outline:
+        """Outline the committed history for `relate`, without a download. Only a user with +backup sees its log."""
+        for member in self._members:
+            with suppress(NoAnswer):
+                info, warning = info_after_read(self._connector, member.address)
+                if warning:
+                    continue  # Safety: Only a member that confirms a read has applied all that is committed.
+                log = MemberLog(self._connector, member.address, info)
+                outline = log.outline()
+                end = replace(outline.end, term=info.term)
+                if not info.backup_allowed:
+                    return Outline(end, outline.cluster_id, outline.identity)
+                oldest = log.checkpoint_outline(is_oldest=True)
+                earlier = [oldest.end] if oldest and oldest.end.seq < end.seq else []
+                return replace(outline, end=end, earlier=earlier, claims=log.claims)
+        raise Failure(NO_LEADER)
 
     def _read_from(self, file: BackupFile, point: Point) -> History:
         """Read a download. The messages name the cluster, because the file is temporary."""

@@ -17,6 +17,7 @@ from kvnode.admin.history.data_dir import NoStateError
 from kvnode.admin.history.history import identity_of
 from kvnode.admin.history.places import RECENT_MS, Archive, BackupFile, Place, RunningCluster
 from kvnode.admin.recover.feed import flushed_since, runs_since
+from kvnode.admin.recover.finding.clones import refuse_clone
 from kvnode.admin.recover.finding.point import RecoveryPoint, Wanted, find_point
 from kvnode.admin.recover.finding.selection import Scope
 from kvnode.admin.recover.folder import Folder, Job
@@ -42,7 +43,8 @@ class Sources:
     def find(self, place: Place | None, wanted: Wanted, scope: Scope, *, other_cluster: bool) -> RecoveryPoint:
         """Return the requested point. Raises OtherCluster if its history is not this cluster's."""
         self._newest = None
-        point = self._find_point(place, wanted, scope)
+        wanted = replace(wanted, time_ms=wanted.dated(self._server.now_ms()).time_ms, age_ms=None)
+        point = find_point(place, wanted, scope, self._reporter) if place else self._find_in_logs(wanted, scope)
         identity = identity_of(point.source)
         # Safety: A mistyped path must not mix another cluster's keys into this one.
         if identity != self._connector.cluster_identity and not other_cluster:
@@ -50,13 +52,21 @@ class Sources:
                 f"{point.source.path} comes from another cluster, or from before a restore: its identity is "
                 f"{identity or 'unknown'}, not {self._connector.cluster_identity}. To use it, pass --other-cluster"
             )
+        is_just_saved = self._newest is not None and self._newest.path == point.source.path
+        if not (other_cluster or is_just_saved):
+            refuse_clone(point, place, self._cluster().outline(), self._reporter)
+        if place and identity == self._connector.cluster_identity:
+            self._check_lag(point, wanted, scope)
         return point
 
-    def save_log(self, *, in_use: str = "") -> BackupFile:
-        """Safety: The recovery's own writes can compact the log, so it is saved before the first of them."""
+    def _cluster(self) -> RunningCluster:
         self._server.ask(0, b"DBSIZE")  # This waits for a leader.
         view = survey(self._connector, map(str, self._addresses), REQUEST_TIMEOUT_S)
-        fetched = RunningCluster(self._connector, view, self._folder.work / "log", self._reporter).save()
+        return RunningCluster(self._connector, view, self._folder.work / "log", self._reporter)
+
+    def save_log(self, *, in_use: str = "") -> BackupFile:
+        """Save the cluster's log. Safety: The recovery's own writes can compact it, so this precedes them."""
+        fetched = self._cluster().save()
         path = self._folder.keep_log(fetched.path, fetched.read(), in_use=in_use)
         self._reporter.note(f"the log is saved as {path}. It has all data, so delete it when you are done")
         for earlier in [each for each in self._folder.logs() if each != path][:NAMED_LOGS_MAX]:
@@ -64,7 +74,7 @@ class Sources:
         return fetched.moved_to(path)
 
     def records_after(self, point: RecoveryPoint, place: Place | None, job: Job, *, again: bool) -> Iterator[Record]:
-        """An archive is read for a day after the point. The cluster's log follows, if it was saved or is needed."""
+        """Yield what followed the point, from an archive for a day. The cluster's log follows if saved or needed."""
         seq = point.source.end.seq
         yield from point.source.records_after(point.seq)
         if isinstance(place, Archive):
@@ -85,13 +95,8 @@ class Sources:
         if self._newest and self._newest.path != point.source.path:
             yield from self._newest.read_recent().records_after(seq)
 
-    def _find_point(self, place: Place | None, wanted: Wanted, scope: Scope) -> RecoveryPoint:
-        wanted = replace(wanted, time_ms=wanted.dated(self._server.now_ms()).time_ms, age_ms=None)
-        if place is not None:
-            point = find_point(place, wanted, scope, self._reporter)
-            if identity_of(point.source) == self._connector.cluster_identity:
-                self._check_lag(point, wanted, scope)
-            return point
+    def _find_in_logs(self, wanted: Wanted, scope: Scope) -> RecoveryPoint:
+        """Find the point in the cluster's log, or else in one that an earlier run has saved."""
         newest = self._newest = self.save_log()
         try:
             return find_point(newest, wanted, scope, self._reporter)
