@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from kvclient.credentials import PASSWORD_FILE_VARIABLE, Credentials
 from kvclient.identity import IDENTITY_VARIABLE
-from kvclient.nodes import NODES_VARIABLE
+from kvclient.nodes import DB_VARIABLE, NODES_VARIABLE
 from kvnode.admin.branch.build import Branch
 from kvnode.admin.branch.folder import PASSWORD, SERVER_LOG, SPACE_ADVICE, start_options
 from kvnode.admin.branch.inside import INSIDE_VARIABLE
@@ -22,6 +22,7 @@ from kvnode.admin.system import REAL_SYSTEM
 from kvnode.config import single_node
 from kvnode.config.config import ENVIRONMENT_PREFIX
 from kvnode.config.members import Member
+from kvnode.config.parsing import clean
 from kvnode.local.free_ports import is_taken
 from kvnode.local.nodes import LOG_LINES_SHOWN, NodeProcess, stop_all
 from kvnode.local.ports import HOST, reserve_port
@@ -29,7 +30,7 @@ from kvnode.local.readiness import PROBE_SECONDS, wait_and_report
 from kvnode.log.files import REAL
 
 URL_VARIABLE = "REDIS_URL"
-_KEPT_VARIABLES = ("KVCLIENT_DB", "KVCLIENT_REMOTE_PASSWORD")
+_KEPT_VARIABLES = (DB_VARIABLE, "KVCLIENT_REMOTE_PASSWORD")
 """These neither name a cluster nor give access to one."""
 
 
@@ -109,15 +110,34 @@ def run_branch(
         yield running
 
 
-def url_of(branch: Branch, member: Member) -> str:
-    """It names the user, because redis-cli would otherwise send an empty name."""
-    return f"redis://default:{branch.password}@{member.client_address}"
+def database_of(branch: Branch, *, is_for_command: bool) -> int:
+    """Return the database for the branch's URL: the one in production's REDIS_URL, or else the first that has keys.
+
+    A command always gets the former, because it may check that the database is empty, or add a number of its own."""
+    url, with_keys = os.environ.get(URL_VARIABLE, ""), branch.counts.databases
+    database = _database_in(url)
+    return database if database in with_keys or (url and is_for_command) else min(with_keys, default=database)
+
+
+def _database_in(url: str) -> int:
+    """Read the database of any library's URL. As in redis-py, `?db=` overrides the path."""
+    address = clean(url).rpartition("@")[2]
+    found = re.search(r"[?&]db=([0-9]{1,9})\b", address) or re.search(r"[^/]/([0-9]{1,9})/?(?:$|[?#])", address)
+    return int(found[1]) if found else 0
+
+
+def url_of(branch: Branch, member: Member, database: int) -> str:
+    """Return the branch's URL. It names the user, because redis-cli would otherwise send an empty name."""
+    return f"redis://default:{branch.password}@{member.client_address}{f'/{database}' if database else ''}"
 
 
 def command_environment(branch: Branch, member: Member) -> dict[str, str]:
-    """With the pinned identity, kvclient and the tools refuse every other cluster."""
-    return _without_production(os.environ) | {
-        URL_VARIABLE: url_of(branch, member),
+    """Return the command's variables. With the pinned identity, kvclient and the tools refuse every other cluster."""
+    environment = _without_production(os.environ)
+    if database := _database_in(os.environ.get(NODES_VARIABLE, "")):
+        environment[DB_VARIABLE] = str(database)
+    return environment | {
+        URL_VARIABLE: url_of(branch, member, database_of(branch, is_for_command=True)),
         NODES_VARIABLE: member.client_address,
         PASSWORD_FILE_VARIABLE: str(branch.folder.absolute() / PASSWORD),
         IDENTITY_VARIABLE: branch.identity,

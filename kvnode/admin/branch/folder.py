@@ -1,5 +1,6 @@
 """The folder of a branch. Only its owner can read the files.
 
+.gitignore          keeps all of it out of git
 kvnode.toml         the node's settings, which are written last
 password            the password of the default user
 data/               the data directory
@@ -21,11 +22,12 @@ from pathlib import Path
 
 from kvnode.admin.errors import Refusal
 from kvnode.admin.history.archive.histories import split_history
+from kvnode.admin.installation.secret_files import GITIGNORE
 from kvnode.admin.paths import path_of
 from kvnode.admin.staging import staging_directory
 from kvnode.log import hard_state, identity
 from kvnode.log.directory import is_ignored_file
-from kvnode.log.files import REAL, make_directories
+from kvnode.log.files import REAL, make_directories, replace_durably
 
 CONFIG = "kvnode.toml"
 PASSWORD = "password"
@@ -64,12 +66,39 @@ def building_in(folder: Path, source: str | None) -> Iterator[Path]:
         make_directories(REAL, folder)
         with staging_directory(folder / _WORK) as work:
             _refuse_contents(folder)  # Another process may have finished a branch before the lock was taken.
-            yield work
+            with _ignored_by_git(folder):
+                yield work
     except BaseException:
         for path in created:
             with suppress(OSError):
                 path.rmdir()
         raise
+
+
+@contextmanager
+def _ignored_by_git(folder: Path) -> Iterator[None]:
+    """Add the rule to .gitignore. Safety: That precedes the first key, because a killed build leaves its files."""
+    path = folder / ".gitignore"
+    rules = path.read_bytes() if path.exists() else None
+    try:
+        if not (rules or b"").endswith(GITIGNORE):
+            replace_durably(REAL, path, rules + b"\n" + GITIGNORE if rules else GITIGNORE)
+        yield
+    except BaseException:
+        if rules is None and not (folder / DATA).exists():
+            path.unlink(missing_ok=True)
+        raise
+
+
+def protect_old_branch(folder: Path) -> None:
+    """Add the .gitignore that a branch of release 0.6.0 lacks. A folder that cannot be written stays as it is."""
+    with suppress(OSError):
+        if _is_branch(folder) and not os.path.lexists(path := folder / ".gitignore"):
+            replace_durably(REAL, path, GITIGNORE)
+
+
+def _is_branch(folder: Path) -> bool:
+    return (folder / CONFIG).is_file() and (folder / CONFIG).read_bytes().startswith(_CONFIG_HEADING.encode())
 
 
 def _refuse_nesting(folder: Path, source: str | None) -> None:
@@ -89,7 +118,8 @@ def _refuse_contents(folder: Path) -> None:
         return
     if not folder.is_dir():
         raise Refusal(f"{folder} is not a directory; choose a new or empty --data")
-    if (folder / CONFIG).is_file() and (folder / CONFIG).read_bytes().startswith(_CONFIG_HEADING.encode()):
+    if _is_branch(folder):
+        protect_old_branch(folder)
         raise Refusal(
             f"{folder} already has a branch. Start it with `{start_command(folder)}`, or choose another --data"
         )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import chain
 
 from kvnode import versions
@@ -24,8 +24,9 @@ _DROPPED_SETTINGS = {
 
 @dataclass(slots=True)
 class Counts:
-    """What the node will change by itself once it runs."""
+    """Which databases have keys, and what the node will change by itself once it runs."""
 
+    databases: set[int] = field(default_factory=set)
     expired_keys: int = 0
     expired_fields: int = 0
     """Those of the hashes that remain. A hash without a live field counts as an expired key."""
@@ -77,6 +78,7 @@ def _counted(entries: Iterator[Entry], now_ms: int, counts: Counts) -> Iterator[
         yield entry
         database, effect = unwrap(entry)
         verb = effect[0]
+        counts.databases.add(database)
         if verb == "HSET":
             if hash_name != (database, effect[1]):
                 counts.add_hash(fields, expired)

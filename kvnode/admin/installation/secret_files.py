@@ -15,7 +15,7 @@ from kvnode import portability
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.log.files import RealFiles
 
-_GITIGNORE: Final = b"# This folder contains secrets.\n*\n"
+GITIGNORE: Final = b"# This folder contains secrets.\n*\n"
 _SIGNALS: Final = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}
 
 
@@ -59,7 +59,7 @@ def write_files(files: Mapping[Path, bytes], replace: Collection[Path] = ()) -> 
 def hide_from_git(folder: Path, created: list[Path] | None = None) -> None:
     """Make git ignore a folder, unless it has its own rules. A new file is added to `created`. Raises OSError."""
     with suppress(FileExistsError):
-        _create(folder / ".gitignore", _GITIGNORE, [] if created is None else created)
+        _create(folder / ".gitignore", GITIGNORE, [] if created is None else created)
 
 
 def refuse_existing(paths: Collection[Path]) -> None:

@@ -70,6 +70,10 @@ def start(file: Path | None, **options: str | None) -> None:
         ) from None
     if config.is_single:
         _refuse_other_cluster(config.data)
+    if config.cluster_name.startswith("branch-"):  # The import would slow down every other start.
+        from kvnode.admin.branch.folder import protect_old_branch
+
+        protect_old_branch(config.data.absolute().parent)
     sys.stderr = sys.__stderr__ or sys.stderr  # The server log must see write errors to count lost lines.
     _serve(config, options, file)
 

@@ -79,6 +79,7 @@ def branch(
 
     A branch is one node on loopback, with a generated password. It prints its URL, and runs until Ctrl-C or SIGTERM.
     With a COMMAND, it runs until that exits. REDIS_URL and the KVCLIENT variables point the command at the branch.
+    The URL has the database of your own REDIS_URL, or else the first one with keys.
 
     SOURCE is an archive, a backup or a data directory. The default is the running cluster, to which the options for
     addresses, credentials and TLS apply.
@@ -97,9 +98,9 @@ def branch(
     from kvnode.admin.branch.build import BranchRequest, build_branch
     from kvnode.admin.branch.folder import start_command, temporary_folder
     from kvnode.admin.branch.snapshot import Production
-    from kvnode.cli.data.branch_report import describe_branch
+    from kvnode.cli.data.branch_report import describe_branch, describe_databases
     from kvnode.cli.data.points import parse_point_or_age
-    from kvnode.local.branch import choose_ports
+    from kvnode.local.branch import choose_ports, database_of
 
     _check_options(source, data, names_cluster=bool(nodes or cluster or file))
     point = parse_point_or_age(until_seq, until_time)
@@ -113,6 +114,8 @@ def branch(
         folder = stack.enter_context(temporary_folder()) if data is None else path_of(data)
         made = build_branch(BranchRequest(origin, folder, point, shift_expiry), current_system(), REPORTER)
         echo("\n".join(describe_branch(made)), err=True)
+        if advice := describe_databases(made, database_of(made, is_for_command=bool(command))):
+            echo(advice, err=True)
         if data is not None:
             echo(f"To start it again later: {start_command(folder, member.client_port)}", err=True)
         sys.exit(serve(made, member, command, is_temporary=data is None))
@@ -144,7 +147,7 @@ def _check_command(program: str) -> None:
 
 def serve(made: Branch, member: Member, command: Sequence[str], *, is_temporary: bool) -> int:
     """Run the node, and return the exit code. Standard output has only the URL, or only the command's output."""
-    from kvnode.local.branch import command_environment, run_branch, url_of
+    from kvnode.local.branch import command_environment, database_of, run_branch, url_of
     from kvnode.local.foreground import caught_signals, run_command, wait_for_signal
     from kvnode.local.readiness import ExitedError
 
@@ -154,7 +157,7 @@ def serve(made: Branch, member: Member, command: Sequence[str], *, is_temporary:
                 echo(f"The branch serves at redis://{member.client_address} while `{command[0]}` runs.", err=True)
                 return run_command(command, command_environment(made, member), running.node, caught)
             echo(f"The branch serves at this URL. Ctrl-C {'deletes' if is_temporary else 'stops'} it.", err=True)
-            echo(url_of(made, member))
+            echo(url_of(made, member, database_of(made, is_for_command=False)))
             wait_for_signal(running.node, caught)
         except ExitedError:
             raise running.failure() from None

@@ -29,3 +29,14 @@ def describe_branch(branch: Branch) -> Iterator[str]:
             f"Workers had just taken {count(counts.receipts, 'job')}, which production may have run since. "
             "The branch delivers such jobs again within 10 seconds."
         )
+
+
+def describe_databases(branch: Branch, database: int) -> str:
+    """Say where the keys are, because a worker in another database would find no jobs. `database` is the URL's."""
+    if not (others := ", ".join(map(str, sorted(branch.counts.databases - {database})))):
+        return f"The branch's URL names database {database}." if database else ""
+    verdict = "has keys" if database in branch.counts.databases else "is empty"
+    return (
+        f"The branch's URL names database {database}, which {verdict}. Other databases with keys: {others}. A worker "
+        "for one of those needs a URL that ends with its /NUMBER."
+    )

@@ -2,6 +2,7 @@
 
 import os
 import shlex
+import shutil
 import signal
 import socket
 import subprocess
@@ -88,6 +89,29 @@ def test_a_kept_branch_starts_again_after_a_move(spawn):
     node = spawn(*advice.replace("PORT", "{}/{}".format(*free_ports(2))).split()[1:])
     with redis.from_url(line_of(node), password=Path("moved/password").read_text().strip()) as client:
         assert client.get("color") == b"red"
+
+
+def test_git_takes_no_file_of_a_new_branch_or_of_an_old_one_that_is_opened(spawn):
+    Path("prepared").mkdir()
+    Path("prepared/.gitignore").write_text("*.log")
+    for folder in ("new", "prepared"):
+        finish(spawn("branch", BACKUP, "--data", folder, "--", "true"))
+    for folder in ("refused", "started"):
+        shutil.copytree(Path(__file__).parents[2] / "formats/release-0.6.0/branch", folder)
+    finish(spawn("branch", BACKUP, "--data", "refused"), 2)
+    ports = "{}/{}".format(*free_ports(2))
+    assert line_of(spawn("start", "--config", "started/kvnode.toml", "--data", "started/data", "--port", ports))
+    assert subprocess.check_output("git init -q && git add -A && git ls-files", shell=True) == b""
+
+
+def test_a_worker_finds_its_jobs_in_another_database(spawn):
+    kvclient, kvnode = shlex.join(program("kvclient")), shlex.join(program("kvnode"))
+    finish(spawn("branch", BACKUP, "--", "sh", "-ec", f"{kvclient} --db 2 rpush jobs first; {kvnode} backup jobs"))
+    worker = "import os, redis; print(redis.from_url(os.environ['REDIS_URL']).lpop('jobs'))"
+    setup = "export REDIS_URL=redis://host/2"
+    assert finish(spawn("branch", "jobs", "--", sys.executable, "-c", worker, setup=setup))[0] == "b'first'\n"
+    with redis.from_url(line_of(spawn("branch", "jobs", setup=setup))) as client:
+        assert client.lpop("jobs") == b"first"
 
 
 def test_productions_variables_reach_neither_the_node_nor_the_command(spawn):

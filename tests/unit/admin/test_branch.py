@@ -259,6 +259,38 @@ def test_the_command_gets_no_way_to_production(site, monkeypatch):
     assert REAL.listdir(Path()) == ["backup"]
 
 
+@pytest.mark.parametrize(
+    ("with_keys", "production", "for_command", "printed"),
+    [
+        ([0], "", "", ""),
+        ([2], "", "/2", "/2"),
+        ([2, 5], "", "/2", "/2"),
+        ([0, 2], "redis://host/2", "/2", "/2"),
+        ([0, 2], "rediss://app:a/1?@host:3000/2?ssl_cert_reqs=none", "/2", "/2"),
+        ([0, 2], "redis://host/1?db=2", "/2", "/2"),
+        ([2], "redis://10.0.0.1:3000", "", "/2"),
+        ([0], "redis://host/2", "/2", ""),
+    ],
+)
+def test_the_url_names_the_applications_database(site, monkeypatch, with_keys, production, for_command, printed):
+    site.write("SET gone 1", "MOVE gone 1", "FLUSHALL")
+    for database in with_keys:
+        client = site.cluster.client("A")
+        assert [client.wait_for(f"SELECT {database}"), client.wait_for("RPUSH jobs first")] == [b"OK", 1]
+    monkeypatch.setenv("REDIS_URL", production)
+    output, member = site.run("branch -- true"), site.cluster.member(single_node.ID)
+    url = running.url_of(site.made, member, 0)
+    assert running.command_environment(site.made, member)["REDIS_URL"] == url + for_command
+    assert running.url_of(site.made, member, running.database_of(site.made, is_for_command=False)) == url + printed
+    assert ("Other databases with keys" in output) == (with_keys != [int(for_command[1:] or 0)])
+
+
+def test_kvclient_keeps_the_database_of_productions_address(site, monkeypatch):
+    monkeypatch.setenv("KVCLIENT_NODES", f"redis://{site.address('A')}/3")
+    site.run("branch")
+    assert running.command_environment(site.made, site.cluster.member(single_node.ID))["KVCLIENT_DB"] == "3"
+
+
 def test_an_earlier_branch_is_not_replaced(site):
     start = "kvnode start --config staging/kvnode.toml --data staging/data --port"
     assert start in site.run("branch --data staging")
@@ -271,7 +303,7 @@ def test_the_files_of_a_killed_build_are_replaced(site):
     Path("staging/branch.unfinished/data").mkdir(parents=True)
     Path("staging/branch.unfinished/lock").write_text("1\n")
     site.run("branch --data staging")
-    assert REAL.listdir(Path("staging")) == ["data", "kvnode.toml", "password"]
+    assert REAL.listdir(Path("staging")) == [".gitignore", "data", "kvnode.toml", "password"]
 
 
 def test_only_abandoned_temporary_folders_are_deleted(site):
