@@ -55,7 +55,7 @@ class Branch:
 
 
 def build_branch(request: BranchRequest, system: System, reporter: Reporter) -> Branch:
-    """Raises Refusal or Failure, after deleting what it has written."""
+    """Read the requested point, and write the branch. Raises Refusal or Failure, after deleting what it has written."""
     source, point, started_ms = request.source, request.point, system.wall_ms()
     with _explained(request.folder), building_in(request.folder, source if isinstance(source, str) else None) as work:
         if isinstance(source, Production):

@@ -41,7 +41,9 @@ _TEMPORARY_LOCK = "temporary.lock"
 
 
 def config_text(folder: Path, cluster_name: str) -> bytes:
-    """A node looks for a relative `data` in its working directory, but for the password beside this file."""
+    """Return the branch's kvnode.toml.
+
+    A node looks for a relative `data` in its working directory, but for the password beside this file."""
     settings = {"cluster_name": cluster_name, "data": str(folder.resolve() / DATA), "password_file": PASSWORD}
     lines = [f"{name} = {json.dumps(value, ensure_ascii=False)}" for name, value in settings.items()]
     return "\n".join([_CONFIG_HEADING, *lines, ""]).encode(errors="replace")
@@ -102,7 +104,9 @@ def _is_branch(folder: Path) -> bool:
 
 
 def _refuse_nesting(folder: Path, source: str | None) -> None:
-    """Safety: A branch writes neither to its source nor to any node's data directory."""
+    """Raise Refusal if the folder lies within other data.
+
+    Safety: A branch writes neither to its source nor to any node's data directory."""
     place = Path(os.path.realpath(folder))
     location = split_history(source)[0].removeprefix("file://") if source else ""
     if location and place.is_relative_to(os.path.realpath(path_of(location))):
@@ -113,7 +117,9 @@ def _refuse_nesting(folder: Path, source: str | None) -> None:
 
 
 def _refuse_contents(folder: Path) -> None:
-    """Safety: A branch replaces nothing, not even an earlier branch, which may have writes of its own."""
+    """Raise Refusal unless the folder is new or empty.
+
+    Safety: A branch replaces nothing, not even an earlier branch, which may have writes of its own."""
     if not folder.exists():
         return
     if not folder.is_dir():
@@ -145,7 +151,9 @@ def temporary_folder() -> Iterator[Path]:
 
 
 def _delete_abandoned(parent: Path) -> None:
-    """Safety: A folder of --data has no such lock, whatever its name. An empty lock is about to be taken."""
+    """Delete the temporary folders whose locks nobody holds.
+
+    Safety: A folder of --data has no such lock, whatever its name. An empty lock is about to be taken."""
     for folder in parent.glob(f"{_TEMPORARY_PREFIX}*"):
         with suppress(OSError):
             if folder.lstat().st_uid == os.geteuid() and (folder / _TEMPORARY_LOCK).stat().st_size:

@@ -15,7 +15,9 @@ _HARMS = {
 
 
 def refuse_inside_branch(tool: str | None, environment: Mapping[str, str]) -> None:
-    """Safety: An operator who rehearses in a branch's shell expects that nothing reaches production."""
+    """Raise Refusal for such a tool in a branch's command.
+
+    Safety: An operator who rehearses in a branch's shell expects that nothing reaches production."""
     if tool in _HARMS and environment.get(INSIDE_VARIABLE):
         raise Refusal(
             f"`kvnode {tool}` does not run inside `kvnode branch`, because {_HARMS[tool]}. Run it outside, or unset "

@@ -50,7 +50,9 @@ def rewrite(entries: Iterator[Entry], shift_ms: int, now_ms: int, counts: Counts
 
 
 def _is_kept(entry: Entry) -> bool:
-    """Safety: Production's passwords must not open the branch, and their hashes must not reach staging."""
+    """Whether the branch keeps an entry of the preamble.
+
+    Safety: Production's passwords must not open the branch, and their hashes must not reach staging."""
     if entry[0] == "SETTING":
         return not (entry[1].startswith(USER) or entry[1] in _DROPPED_SETTINGS)
     if entry[0] == "VERSION":
@@ -72,7 +74,9 @@ def _shifted(entry: Entry, shift_ms: int) -> Entry:
 
 
 def _counted(entries: Iterator[Entry], now_ms: int, counts: Counts) -> Iterator[Entry]:
-    """A checkpoint has a key's value first, then the expiry times of its fields, and then its own."""
+    """Yield the entries, and count them.
+
+    A checkpoint has a key's value first, then the expiry times of its fields, and then its own."""
     hash_name, fields, expired = None, 0, 0  # the last hash, the number of its fields, and how many have expired
     for entry in entries:
         yield entry

@@ -28,7 +28,9 @@ class VerifiedBackup:
     """What reading a whole backup file has shown. It remains valid if the file is renamed."""
 
     def __init__(self, files: Files, path: Path, state: Checkpoint | None = None) -> None:
-        """`state` is the `verified_state` of the file's writer, which saves reading the checkpoint again.
+        """Read and verify the file.
+
+        `state` is the `verified_state` of the file's writer, which saves reading the checkpoint again.
 
         Raises BadRecord, OSError, or ForeignLogError for a newer file format."""
         self._files, self._size = files, file_size(files, path)
@@ -43,7 +45,7 @@ class VerifiedBackup:
         self._end, self._end_ms = (end_of(last), last.time_ms) if last else (backup.state.end, backup.state.time_ms)
 
     def source(self, path: Path) -> History:
-        """`path` is the file's current name."""
+        """Return the file's history. `path` is the file's current name."""
         state = self._backup.state
         return History(
             path,

@@ -39,7 +39,9 @@ _PLACES: Final = (CHECKPOINTS, DISCARDED)
 
 
 def origin_of(state: Summary) -> str:
-    """Safety: Two sources can have the same data up to a seq but different newest users, so the users count too."""
+    """Return the origin by which members recognize that they were restored from the same state.
+
+    Safety: Two sources can have the same data up to a seq but different newest users, so the users count too."""
     users = [each for each in state.settings.items() if each[0].startswith(USER)]
     digest = blake2b(msgpack.packb([state.digest, users])).hexdigest() if users else state.digest
     return restored_origin(state.end, digest)

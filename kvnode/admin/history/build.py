@@ -132,7 +132,7 @@ def write_first_state(
     entries: Iterator[Entry],
     users: Mapping[bytes, bytes] | None = None,
 ) -> Summary:
-    """Like `write_initial_checkpoint`, for the `entries` of a state, which the caller may have changed."""
+    """Write and verify that checkpoint from the `entries` of a state, which the caller may have changed."""
     place = directory / CHECKPOINTS
     # Safety: the new cluster chooses its own identity, so that two clusters from one backup refuse each other.
     # Safety: it also has its own members. With the old ones, it would wait for their votes.

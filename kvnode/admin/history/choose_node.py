@@ -174,7 +174,9 @@ def _other_nodes(
 
 
 def _is_same_cluster(connector: Connector, address: Address, info: NodeInfo, asked: NodeInfo, cluster: str) -> bool:
-    """Unrelated clusters can have the same id. Their identities differ, or their addresses if they have none."""
+    """Whether a node belongs to the cluster of `asked`.
+
+    Unrelated clusters can have the same id. Their identities differ, or their addresses if they have none."""
     if _cluster_id(connector, str(address), info) != cluster:
         return False
     if info.cluster_identity and asked.cluster_identity:

@@ -1,4 +1,4 @@
-"""Reads a data directory as a source. The node may be stopped or running, or the directory may be a copy.
+"""Reads a data directory as a history. The node may be stopped or running, or the directory may be a copy.
 
 If a directory is copied while its node is running, each file is captured at a different moment. The durable marker may
 be ahead of the segments, and a segment may end well before the next one starts. The log is still valid up to its first

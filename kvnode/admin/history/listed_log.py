@@ -59,7 +59,9 @@ def entries_at(
 
 
 def _history(log: Listing, state: StoredState | None, from_seq: int, to_seq: int, progress: Progress) -> History:
-    """Nothing is read yet, so the history's ends have only their seqs, and no times."""
+    """Describe the log between two seqs.
+
+    Nothing is read yet, so the history's ends have only their seqs, and no times."""
     ends = RecordEnd(from_seq), 0, RecordEnd(to_seq), 0
     records = partial(_records, log, from_seq, to_seq, progress)
     return History(log.path, log.whose[0], *ends, log.size, has_log=True, state=state, records=records)

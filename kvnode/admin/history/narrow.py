@@ -67,7 +67,9 @@ class Selection:
         return key in self._keys[db] or (self._prefix is not None and self._matches(key) is not None)
 
     def in_state(self, state: StoredState) -> Iterator[Entry]:
-        """Keys are sorted, so the first and last one decide for most blocks. All blocks are still verified."""
+        """Yield what remains of a state.
+
+        Keys are sorted, so the first and last one decide for most blocks. All blocks are still verified."""
         starts = [(db, key) for db, keys in self._keys.items() for key in keys]
         if self._prefix is not None:
             starts += [(db, self._prefix) for db in range(DATABASES)]
@@ -109,7 +111,9 @@ class Selection:
         return len(self.renames) <= RENAMES_MAX
 
     def add_renamed_keys(self) -> None:
-        """Safety: A value may reach a kept key through several names, and needs the effects on each of them."""
+        """Keep the keys that were renamed to kept ones too.
+
+        Safety: A value may reach a kept key through several names, and needs the effects on each of them."""
         sources: dict[Name, list[Name]] = {}
         while self.renames:
             db, source, target = self.renames.pop()

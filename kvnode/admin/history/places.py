@@ -95,7 +95,7 @@ def _seems_archive(text: str) -> bool:
 
 
 def _has_objects(folder: Path) -> bool:
-    """`Path.glob` would hold all names of the folder in memory."""
+    """Whether a folder has an archive's objects. `Path.glob` would hold all names of the folder in memory."""
     with suppress(OSError), os.scandir(folder) as entries:
         return any(ANY_VERSION.fullmatch(entry.name) for entry in entries)
     return False
@@ -119,7 +119,7 @@ class Place(ABC):
         """Return a history for a point, whose seq is its `until_seq`. Raises NoStateError if all states are later."""
 
     def read_exactly(self, point: Point) -> History:
-        """Like `read`, but `until_seq` is a seq in the history. Warns if that state may be incomplete."""
+        """Read a point that the place must have, so that `until_seq` is its seq. Warns if it may be incomplete."""
         history = self.read(point)
         seq = history.end.seq if history.until_seq == SEQ_MAX else history.until_seq
         self.require(history, seq, seq, f"--until-seq {seq}")
@@ -239,7 +239,7 @@ class Archive(Place):
         return replace(self.reader.source(seq), until_seq=seq)
 
     def read_range(self, first_seq: int, last_seq: int) -> History:
-        """The records after `first_seq` are streamed."""
+        """Read a range of states. The records after `first_seq` are streamed."""
         archive = self.reader
         start = archive.source(first_seq)
         until_seq, last_seq = last_seq, min(last_seq, archive.catalog.last_seq)
@@ -348,7 +348,8 @@ class RunningCluster(Place):
             history = file.read(point)
         except (NoStateError, Refusal) as error:
             raise type(error)(str(error).replace(str(file), str(self))) from None
-        self.require(history, history.until_seq, history.begin.seq, f"--until-seq {history.until_seq}")
+        if (seq := history.until_seq) < history.begin.seq:  # Another member may have it.
+            self.require(history, seq, seq, f"--until-seq {seq}")
         return history
 
     def _choose(self, members: Sequence[Answer]) -> BackupPlan:
@@ -367,7 +368,7 @@ class RunningCluster(Place):
 
 
 def _rank(info: NodeInfo, view: ClusterView) -> tuple[bool, bool, bool, int, int, int]:
-    """Sort the members, so that the best one to read from is the greatest. A log cannot be relayed."""
+    """Return a key that is greatest for the best member to read from. A log cannot be relayed."""
     commit_seq, durable_seq = (0, 0) if info.leader else (info.commit_seq, info.durable_seq)
     return not info.via, info.node in view.roster.voters, bool(info.leader), commit_seq, durable_seq, -_first_seq(info)
 

@@ -123,7 +123,9 @@ def _read_usable(places: Sequence[Place], point: Point, reporter: Reporter) -> l
 
 
 def _newest_users(places: Sequence[Place], best: History) -> dict[bytes, bytes]:
-    """Safety: Going back in time must not revive a password or a right that has been revoked.
+    """Return the cluster users of the newest state in any place.
+
+    Safety: Going back in time must not revive a password or a right that has been revoked.
 
     The sources are read again, because the newest state may follow a gap, or be in one that lacks the restore point."""
     sources, identity = [best], identity_of(best)

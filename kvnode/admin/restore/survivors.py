@@ -22,7 +22,7 @@ from kvnode.log.repair.survey import MetadataFiles
 def fetch_logs(
     connector: Connector, answers: Mapping[str, NodeInfo], request: RestoreRequest, work: Path, reporter: Reporter
 ) -> list[BackupFile]:
-    """`answers` has INFO raft of the running nodes by address. Return backups of them in `work`. Raises Failure."""
+    """Return backups of the running nodes, in `work`. `answers` has their INFO raft by address. Raises Failure."""
     copied = set()
     for path in (each.path for each in request.sources if isinstance(each, DataDirectory)):
         require_data_directory(path)

@@ -55,7 +55,7 @@ def wanted_by(option: str) -> Wanted:
 
 @cache
 def undone_by(option: str) -> Undone:
-    """A recovery to a seq undoes every removal after it."""
+    """Return the entries that an option undoes. A recovery to a seq undoes every removal after it."""
     wanted = wanted_by(option)
     return wanted.undone or Undone((range((wanted.seq or 0) + 1, SEQ_MAX),))
 
