@@ -11,13 +11,19 @@ import click
 
 from kvclient.cli.terminal import echo
 from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.recover.finding.deletions import ELEMENT_SPANS_MAX
+from kvnode.admin.recover.finding.point import undone_by
 from kvnode.admin.recover.folder import Job
 from kvnode.admin.recover.writing.conflicts import Conflicts, OnConflict
 from kvnode.admin.recover.writing.triage import Choice
 from kvnode.cli.data.recover_report import command_line
 
-WRITE_COUNTERS = "If these counters are only statistics, write anyway"
-WRITE_QUEUES = "If those keys are not the data of jobs, write anyway"
+HARMLESS = (
+    "these counters are only statistics",
+    "no job needs the data that is named",
+    "those entries belong to the mistake",
+)
+LEAVE_OUT = "If workers have made those entries, leave them out"
 SOME = (
     "If a counter numbers jobs or records, send it and all keys that use its ids to a branch. To do so, add "
     "--to-branch PATTERN for each group of them, such as 'jobs:*'."
@@ -32,7 +38,12 @@ ALL = "If you are unsure, send all keys to a branch, where a worker can run the 
 
 def choose(job: Job, conflicts: Conflicts, earlier: Choice) -> Choice:
     """Return the operator's choice, which the commands printed from now on carry. Raises Refusal or Failure."""
-    advice = [f"{WRITE_COUNTERS if conflicts.restarts else WRITE_QUEUES}:\n  {_command(job, on_conflict='write')}"]
+    found = conflicts.restarts, conflicts.without_data, conflicts.lookalikes
+    conditions = ", and ".join(text for text, each in zip(HARMLESS, found, strict=True) if each)
+    advice = [f"If {conditions}, write anyway:\n  {_command(job, on_conflict='write')}"]
+    seqs = [seq for each in conflicts.lookalikes.values() for seq in each]
+    if 0 < len(seqs) <= ELEMENT_SPANS_MAX and (rest := undone_by(job.option).without(seqs)).spans:
+        advice.append(f"{LEAVE_OUT}:\n  {command_line(rest.option)}")
     advice += [SOME] * bool(conflicts.restarts)
     advice += [WIDER] * any(not each.is_cache for each in conflicts.without_data)
     if any(each.is_cache for each in conflicts.without_data):

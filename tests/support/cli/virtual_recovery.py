@@ -92,7 +92,7 @@ class RecoveryTools(VirtualTools):
                 each.close()
 
     @contextmanager
-    def branch(self, *words):
+    def branch(self, *words, **options):
         """Run `kvnode branch`, and yield a client of its node. That has a clock of its own, which starts at ours."""
         self._branches += 1
         data = () if "--data" in words else ("--data", f"branch-{self._branches}")
@@ -106,7 +106,7 @@ class RecoveryTools(VirtualTools):
         cluster.now_ms = self.cluster.now_ms
         start_from(host, made.folder / DATA, made.cluster_name)
         try:
-            yield _client(host)
+            yield _client(host, **options)
         finally:
             host.crash()
 

@@ -40,6 +40,8 @@ _REMOVING = re.compile(rb"DEL|EMPTY|FLUSH|REM|POP|LSPLICE|XTRIM")
 
 class Kind(Enum):
     KEYS = auto()
+    BATCHES = auto()
+    """Each entry deletes many keys. A deletion of one key just afterward is more likely the application's."""
     ROUTINE = auto()
     """Each entry deletes a few keys and writes others, as when a job finishes."""
     ELEMENTS = auto()
@@ -195,8 +197,9 @@ class _Finder:
     def _apply(self, effects: Effects) -> None:
         self._sketch.apply(effects)
         self._cache.apply(effects)
-        if effects and effects[0][1][0] == "VERSION":
-            self._shows_causes = effects[0][1][1] >= versions.DELETION_CAUSES
+        for _, (verb, *operands) in () if self._shows_causes else effects[:2]:
+            if verb == "VERSION" or (verb == "IDENTITY" and len(operands) > 1):
+                self._shows_causes |= operands[-1] >= versions.DELETION_CAUSES
 
     def _add_removal(self, seq: int, effects: Effects) -> Iterator[Deletion]:
         """Add an entry, and yield the deletions that it ends."""
@@ -271,7 +274,7 @@ class _Finder:
         names = keys or [*elements]
         pattern = _pattern_of(names, is_own=not keys or weight >= BULK)
         if keys:
-            kind = Kind.ROUTINE if is_routine else self._kind_of_deletion([*removal.keys])
+            kind = Kind.ROUTINE if is_routine else self._kind_of_deletion([*removal.keys], pattern)
         else:
             kind = Kind.ELEMENTS if weight >= BULK or self._is_last_batch(pattern, effects) else Kind.FEW_ELEMENTS
         id = kind, pattern if self._scope.pattern is None or not keys else None
@@ -299,7 +302,10 @@ class _Finder:
         if elements and pattern != _pattern_of([*names, *elements], is_own=True):
             deletion.pattern = None
 
-    def _kind_of_deletion(self, keys: list[Name]) -> Kind:
+    def _kind_of_deletion(self, keys: list[Name], pattern: bytes | None) -> Kind:
+        has_batches = (Kind.BATCHES, pattern if self._scope.pattern is None else None) in self._bursts
+        if len(keys) >= (2 if has_batches else BULK):
+            return Kind.BATCHES
         if self._shows_causes or len(keys) > 1:
             return Kind.KEYS
         if self._sketch.size(keys[0], "zset"):

@@ -27,7 +27,7 @@ class Removal:
     elements: dict[Name, int] = field(default_factory=dict)
     written: set[Name] = field(default_factory=set)
     is_handover: bool = False
-    """Its elements are not lost: it gives them to a worker, or moves them to another queue."""
+    """Its elements are not lost: it gives them to a worker, or moves them to another collection."""
 
     @property
     def is_routine(self) -> bool:
@@ -58,7 +58,7 @@ def removed_by(effects: Effects) -> Removal:
             found.keys.pop(name, None)
             found.written.add(name)
             found.is_handover |= name[1] == RECEIPTS
-            if value_type(effect) in QUEUE_TYPES and (added := added_by(effect)):
+            if value_type(effect) in (*QUEUE_TYPES, "set") and (added := added_by(effect)):
                 queues.add(name)
                 dequeued -= len(added)
     # A scheduler moves any number of due jobs at once, so only the balance counts.

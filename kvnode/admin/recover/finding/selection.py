@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, field
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
 
 from kvclient.migration.pieces import TEMPORARY_PATTERN, is_temporary
 from kvclient.migration.servers.receipts import RECEIPTS
@@ -81,6 +82,14 @@ class Undone:
     def option(self) -> str:
         spans = ",".join(f"{span.start}-{span[-1]}" if len(span) > 1 else str(span.start) for span in self.spans)
         return " ".join(["--undo", spans, *[DELETIONS_ONLY] * self.deletions_only, *[EVICTED] * self.evicted])
+
+    def without(self, seqs: Iterable[int]) -> Undone:
+        """Return the other entries. There may be none."""
+        spans = [*self.spans]
+        for seq in sorted(set(seqs)):
+            halves = ((range(span.start, seq), range(seq + 1, span.stop)) if seq in span else (span,) for span in spans)
+            spans = [half for each in halves for half in each if half]
+        return replace(self, spans=tuple(spans))
 
     def has_flush(self, seq: int) -> bool:
         """Return whether the flush in this entry is undone."""

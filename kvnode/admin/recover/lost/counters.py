@@ -63,10 +63,10 @@ def has_only_numbers(row: StoredKey) -> bool:
     return all(value.isdigit() for _, value in _values(first))
 
 
-def logged_restarts(point: RecoveryPoint, later: Later) -> list[Restart]:
-    """Return the restarts that the log shows. It is read a second time only if clients have written numbers since."""
+def logged_restarts(point: RecoveryPoint, later: Later, after_seq: int) -> list[Restart]:
+    """Return the restarts after a seq. The whole history is read only if clients have written numbers since."""
     written = bytearray()  # A filter by the hash of a name, which has a fixed size and few false positives.
-    for _, _, effects in entries_after(point.seq, later()):
+    for _, _, effects in entries_after(after_seq, later()):
         if not any(map(is_marker, effects)):
             for db, effect in effects:
                 if any(len(value) < 10 and value.isdigit() for _, value in _values(effect)):
@@ -77,6 +77,8 @@ def logged_restarts(point: RecoveryPoint, later: Later) -> list[Restart]:
     counters = _Counters(point, written)
     for entry in chain(entries_until(point, point.seq), entries_after(point.seq, later())):
         counters.apply(entry)
+        if entry.seq <= after_seq:
+            counters.restarts.clear()
     return counters.restarts
 
 

@@ -6,7 +6,7 @@ A worker that takes an id while its key is missing drops the id. Recovering the 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from pathlib import Path
 
 from kvclient.migration.pieces import HASH, LIST, STRING, ZSET
@@ -19,7 +19,7 @@ from kvnode.admin.recover.lost.named_keys import elements_in, endings_of
 from kvnode.admin.recover.lost.scanning import Later, entries_after, mistake_times
 from kvnode.admin.recover.lost.undo import removed_elements
 from kvnode.admin.recover.markers import is_marker
-from kvnode.admin.recover.values import Rows, keys_in
+from kvnode.admin.recover.values import Rows, StoredKey, keys_in
 from kvnode.log.checkpoint import key_entries
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace
@@ -34,18 +34,25 @@ def in_no_queue(
     The undone entries of a queue outside `scope` do not count, because another run may still recover it."""
     if not (names := _shortened(point, later, after_seq)):
         return []
-    ids = {hash((row.db, id)) for row in lost(STRING, HASH) for id in endings_of(row.name)}
+    ids = {hash((row.db, id)) for row in lost(STRING, HASH) for id in _ids_of(row)}
     if not ids or not (left := _departures(point, scope, later, names, ids, place)):
         return []
     for row in lost(LIST, ZSET):
         for id in elements_in(row):
             left.get((row.db, id), {}).pop(row.name, None)
     seqs = {
-        row[:2]: seq
+        row[:2]: found
         for row in lost(STRING, HASH)
-        if (seq := max(max(left.get((row.db, id), {}).values(), default=0) for id in endings_of(row.name))) > after_seq
+        if (found := {seq for id in _ids_of(row) for seq in left.get((row.db, id), {}).values() if seq > after_seq})
     }
-    return sorted(seqs.keys() - _handled(point, later, seqs)) if seqs else []
+    if seqs:
+        _forget_handled(point, later, seqs)
+    return sorted(name for name, found in seqs.items() if found)
+
+
+def _ids_of(row: StoredKey) -> list[bytes]:
+    """Return the ids whose data a string or a hash may hold."""
+    return [*endings_of(row.name), *elements_in(row)]
 
 
 def _shortened(point: RecoveryPoint, later: Later, after_seq: int) -> set[Name]:
@@ -88,16 +95,19 @@ def _departures(
     return {name: seqs for name, seqs in left.items() if seqs}
 
 
-def _handled(point: RecoveryPoint, later: Later, seqs: dict[Name, int]) -> Iterator[Name]:
-    """Yield the keys that existed when their ids were taken, at `seqs`, as a write or an earlier recovery shows."""
+def _forget_handled(point: RecoveryPoint, later: Later, seqs: dict[Name, set[int]]) -> None:
+    """Remove from `seqs` the removals of ids whose keys existed, as a client's write or a recovery shows."""
     undone, missing = undone_by(point.option), set()
     for seq, _, effects in entries_after(point.seq, later()):
         for db, effect in effects:
-            if keys_of(effect) and (name := (db, key_of(effect))) in seqs:
-                if deletes_key(effect) and seq in undone:
-                    missing.add(name)
-                elif seq >= seqs[name] if name not in missing else seq < seqs[name] and any(map(is_marker, effects)):
-                    yield name
+            if not (keys_of(effect) and seqs.get(name := (db, keys_of(effect)[-1]))):
+                continue
+            if (deletes_key(effect) or removed_count(effect)) and seq in undone:
+                missing.add(name)
+            elif name not in missing:
+                seqs[name] = {each for each in seqs[name] if each > seq}
+            elif any(map(is_marker, effects)):
+                seqs[name] = {each for each in seqs[name] if each < seq}
 
 
 class _Queues:

@@ -7,12 +7,8 @@ key that ends with the job's id, or in one hash with a field for each id.
 from __future__ import annotations
 
 from kvclient.migration.pieces import HASH, LIST, STRING, ZSET
-from kvnode.admin.recover.lost.named_keys import elements_in
+from kvnode.admin.recover.lost.named_keys import elements_in, endings_of
 from kvnode.admin.recover.values import StoredKey
-
-
-def id_in(key: bytes) -> bytes:
-    return key.rpartition(b":")[2]
 
 
 class MissingData:
@@ -25,7 +21,7 @@ class MissingData:
     def add(self, row: StoredKey, *, is_refused: bool) -> None:
         """A key that was not refused exists again, and may lack only some fields."""
         if is_refused and row.type in (STRING, HASH):
-            self._endings.add(hash(id_in(row.name)))
+            self._endings.update(map(hash, endings_of(row.name)))
         if row.type == HASH and (is_refused or not row.merges):
             self._fields.update(hash(field) for field in elements_in(row))
 

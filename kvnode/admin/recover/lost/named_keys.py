@@ -13,7 +13,8 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import NamedTuple
 
-from kvnode.admin.recover.finding.point import RecoveryPoint
+from kvnode.admin.recover.finding.point import RecoveryPoint, undone_by
+from kvnode.admin.recover.finding.removals import removed_by
 from kvnode.admin.recover.lost.scanning import entries_until, mistake_times
 from kvnode.admin.recover.values import StoredKey
 from kvnode.store.effects import Entry
@@ -67,17 +68,18 @@ class NamedKeys:
             self._scan(point)
 
     def _scan(self, point: RecoveryPoint) -> None:
-        since_ms = mistake_times(point).start
+        since_ms, undone = mistake_times(point).start, undone_by(point.option)
         for seq, time_ms, effects in entries_until(point, point.last_seq):
-            is_earlier = seq <= point.seq and time_ms < since_ms
+            # A worker deletes the lock of each finished job, which must not be taken for missing data.
+            is_intended = seq not in undone and (time_ms < since_ms or removed_by(effects).is_routine)
             for db, effect in effects:
                 if not keys_of(effect):
-                    for each in flushed_by(db, effect) if is_earlier else ():
+                    for each in flushed_by(db, effect) if is_intended else ():
                         self._found.pop(each, None)
                 elif self._ids.get(db):
-                    self._apply(db, effect, is_earlier=is_earlier)
+                    self._apply(db, effect, is_intended=is_intended)
 
-    def _apply(self, db: int, effect: Entry, *, is_earlier: bool) -> None:
+    def _apply(self, db: int, effect: Entry, *, is_intended: bool) -> None:
         verb, key, found = effect[0], key_of(effect), self._found[db]
         if verb in ("SET", "HSET"):
             for id, named in self._names(db, key, added_by(effect)):
@@ -86,7 +88,7 @@ class NamedKeys:
             self.expires_ms.pop((db, key), None)
         elif verb == "EXPIREAT" and any(self._names(db, key, ())):
             self.expires_ms[db, key] = effect[2]
-        elif is_earlier and (verb == "HDEL" or deletes_key(effect)):
+        elif is_intended and (verb == "HDEL" or deletes_key(effect)):
             for id, named in self._names(db, key, removed_names(effect)):
                 if verb != "HDEL" or named.field:
                     found.get(id, set()).discard(named)

@@ -18,8 +18,8 @@ from kvnode.admin.recover.finding.removals import Effects, evicted_by, removed_b
 from kvnode.admin.recover.finding.selection import Name, Scope, Undone
 from kvnode.admin.recover.lost.bullmq import FIRST_ID, restarted_queues
 from kvnode.admin.recover.lost.earlier import Ledger, digests_in
-from kvnode.admin.recover.lost.job_data import id_in
 from kvnode.admin.recover.lost.list_replay import LIST_VERBS
+from kvnode.admin.recover.lost.named_keys import endings_of
 from kvnode.admin.recover.lost.scanning import Later, entries_after
 from kvnode.admin.recover.markers import STEM, is_marker, run_of
 from kvnode.log.record import Record
@@ -59,7 +59,7 @@ class Affected:
     renamed: set[Name] = field(default_factory=set)
     """The sources and targets of all renames between the first and the last undone entry."""
     ids: set[int] = field(default_factory=set)
-    """With `deletions_only`, the hash of the id in each deleted key's name."""
+    """With `deletions_only`, the hashes of the ids with which the names of the deleted keys may end."""
     has_removal: bool = False
     has_deleted_keys: bool = False
     """Keys were lost in another way than by a flush."""
@@ -83,7 +83,8 @@ class Affected:
         if undone:
             removal = evicted_by(effects) if undone.evicted else removed_by(effects)
             if undone.deletions_only and not removal.is_routine:
-                self.ids.update(hash(id_in(key)) for db, key in removal.keys if self.scope.has(db, key))
+                keys = (key for db, key in removal.keys if self.scope.has(db, key))
+                self.ids.update(hash(id) for key in keys for id in endings_of(key))
             self.has_removal |= bool(removal.flushed or removal.keys or removal.elements)
             self.has_deleted_keys |= bool(removal.keys)
             self.has_lost_elements |= bool(removal.elements)
@@ -93,9 +94,14 @@ class Affected:
                     self.names = None
 
     @property
+    def spares_queues(self) -> bool:
+        """Whether the mistake may have left queues in place, because it is no flush."""
+        return self.has_deleted_keys or self.has_lost_elements
+
+    @property
     def is_whole(self) -> bool:
         """Whether these are whole databases, so that no key lacks another one that it needs."""
-        return self.scope.pattern in (None, b"*") and not (self.has_deleted_keys or self.has_lost_elements)
+        return self.scope.pattern in (None, b"*") and not self.spares_queues
 
     def has(self, name: Name) -> bool:
         return self.scope.has(*name) if self.names is None else name in self.names

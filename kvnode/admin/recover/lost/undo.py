@@ -54,12 +54,14 @@ class Undo:
         self.ignores_clients = replace or again
         self.recovered = Tally()
         """The keys that earlier recoveries wrote."""
-        self.superseded = Tally()
+        self.superseded: list[Name] = []
         """The keys with elements that clients have written or removed since."""
-        self.deleted = Tally()
+        self.deleted: list[Name] = []
         """The keys that clients have created and deleted since."""
         self.deleted_queues: list[Name] = []
         """Those among them that may have held jobs."""
+        self.queue_seqs: dict[Name, set[int]] = {}
+        """If several entries are undone, those whose elements each list and sorted set gets back."""
         self.reordered = Tally()
         """The lists whose lost elements were between two that remain."""
         self.scratch = KeySpace()
@@ -180,15 +182,17 @@ class _KeyReplay:
         self._clear()
         self._count_deleted()
         undo.recovered.add(self._db, [self._key] * loss.was_recovered)
-        undo.superseded.add(self._db, [self._key] * bool(loss.superseded))
+        undo.superseded += [(self._db, self._key)] * bool(loss.superseded)
         if loss.elements:
+            if loss.type in (LIST, ZSET) and undo.point.last_seq > undo.point.seq + 1:
+                undo.queue_seqs[self._db, self._key] = {loss.seqs[name] for name in loss.elements}
             effects = effects_from(loss.type, self._key, loss.elements)
             yield StoredKey(self._db, self._key, loss.expires_ms, effects, not loss.is_whole, tail)
 
     def _count_deleted(self) -> None:
         end_ms = self._undo.point.source.end_ms
         if kept_out := [each for each in self._deleted if each.elements and not 0 < each.expires_ms <= end_ms]:
-            self._undo.deleted.add(self._db, [self._key])
+            self._undo.deleted.append((self._db, self._key))
             # Safety: A worker may have read the queue and then deleted it, so the old jobs have not run.
             if any(each.type in QUEUES for each in kept_out) and not resembles(self._key, "signals"):
                 self._undo.deleted_queues.append((self._db, self._key))

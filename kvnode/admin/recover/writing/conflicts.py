@@ -1,13 +1,14 @@
 """Finds what the log cannot settle, before a recovery writes anything.
 
-A conflict is a counter that has restarted, or a queue whose elements name keys that will not be written.
+A conflict is a counter that has restarted, a queue whose elements name keys that will not be written, or an undone entry
+that looks like a worker's.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from enum import Enum
+from itertools import chain
 from typing import NamedTuple
 
 from kvclient.migration.pieces import HASH, LIST, SET, STRING, ZSET
@@ -17,7 +18,7 @@ from kvnode.admin.recover.finding.point import RecoveryPoint
 from kvnode.admin.recover.finding.selection import Name
 from kvnode.admin.recover.lost.counters import Restart
 from kvnode.admin.recover.lost.named_keys import Named, NamedKeys
-from kvnode.admin.recover.values import Rows, StoredKey
+from kvnode.admin.recover.values import Rows
 from kvnode.admin.recover.writing.for_branch import ForBranch
 from kvnode.node.cache.rules import CacheRules
 
@@ -45,49 +46,52 @@ class WithoutData(NamedTuple):
 class Conflicts:
     restarts: list[Restart] = field(default_factory=list)
     without_data: list[WithoutData] = field(default_factory=list)
+    lookalikes: dict[Name, list[int]] = field(default_factory=dict)
+    """By queue, the undone entries that may be a worker's."""
     is_complete: bool = True
     """All elements of the queues were looked up."""
 
     def __bool__(self) -> bool:
-        return bool(self.restarts or self.without_data)
+        return bool(self.restarts or self.without_data or self.lookalikes)
 
 
 class DataCheck:
-    """Checks that each lost queue ends up beside the keys that it names, in the cluster or in the branch."""
+    """Checks that each queue ends up beside the keys that it names, in the cluster or in the branch.
 
-    def __init__(self, server: Server, lost: Rows, for_branch: ForBranch, skipped: CacheRules) -> None:
-        self._server, self._lost, self._for_branch, self._skipped = server, lost, for_branch, skipped
+    `spared` returns the queues that the mistake has left in the cluster."""
+
+    def __init__(self, server: Server, lost: Rows, spared: Rows, for_branch: ForBranch, skipped: CacheRules) -> None:
+        self._server, self._lost, self._spared = server, lost, spared
+        self._for_branch, self._skipped = for_branch, skipped
+        # If keys go to a branch, sets count too, because their ids would name new records.
+        self._types = LIST, ZSET, *[SET] * bool(for_branch)
 
     def add_to(self, conflicts: Conflicts, point: RecoveryPoint) -> None:
-        self._named = named = NamedKeys(point, self._queues())
-        now_ms = self._server.now_ms()
-        conflicts.is_complete = named.is_complete
-        needs = {row[:2]: keys for row in self._queues() if (keys := named.of(row, now_ms))}
-        needed = {(queue[0], each.key) for queue, keys in needs.items() for each in keys}
-        written = needed.intersection(row[:2] for row in self._lost(STRING, HASH)) if needed else needed
-        for queue, keys in needs.items():
-            if missing := [*self._missing(queue, keys, written)]:
-                is_cache = self._is_cache(queue[0], missing[0].key) and not self._for_branch.has(*queue)
-                conflicts.without_data.append(WithoutData(queue, len(missing), missing[0].key, is_cache))
+        named = NamedKeys(point, chain(self._lost(*self._types), self._spared(*self._types)))
+        conflicts.is_complete, now_ms = named.is_complete, self._server.now_ms()
+        needs = {row[:2]: keys for row in self._lost(*self._types) if (keys := named.of(row, now_ms))}
+        live = {row[:2]: keys for row in self._spared(*self._types) if (keys := named.of(row, now_ms))}
+        needed = {(queue[0], each.key) for queue, keys in chain(needs.items(), live.items()) for each in keys}
+        cached = {name for name in needed if self._skipped.covers(*name, name in named.expires_ms)}
+        lost = needed.intersection(row[:2] for row in self._lost(STRING, HASH)) if needed else needed
+        in_branch = {name for name in lost | cached if self._for_branch.has(*name)}
+        found: dict[Name, list[Named]] = {}
+        for (db, queue), keys in needs.items():
+            if self._for_branch.has(db, queue):  # A branch gets the cache keys too.
+                found[db, queue] = [each for each in keys if (db, each.key) not in in_branch]
+            else:
+                found[db, queue] = self._not_in_cluster(db, keys, lost)
+        for (db, queue), keys in live.items():
+            keys = [each for each in keys if (db, each.key) in lost or (db, each.key) in cached]
+            found[db, queue] = found.get((db, queue)) or self._not_in_cluster(db, keys, lost)
+        for name, missing in found.items():
+            if missing:
+                is_cache = (name[0], missing[0].key) in cached and not self._for_branch.has(name[0], missing[0].key)
+                conflicts.without_data.append(WithoutData(name, len(missing), missing[0].key, is_cache))
 
-    def _is_cache(self, db: int, key: bytes) -> bool:
-        return self._skipped.covers(db, key, (db, key) in self._named.expires_ms)
-
-    def _queues(self) -> Iterable[StoredKey]:
-        """Yield the lost queues. If keys go to a branch, sets count too, because their ids would name new records."""
-        return self._lost(LIST, ZSET, *[SET] * bool(self._for_branch))
-
-    def _missing(self, queue: Name, keys: list[Named], written: set[Name]) -> Iterator[Named]:
-        db, for_branch = queue[0], self._for_branch
-        is_for_branch = for_branch.has(*queue)
-        unknown = []
-        for each in keys:
-            if for_branch.has(db, each.key) != is_for_branch:
-                yield each
-            elif (db, each.key) not in written:
-                if not is_for_branch:
-                    unknown.append(each)
-                elif not self._is_cache(db, each.key):  # A branch gets the cache keys too.
-                    yield each
-        asks = [pack((b"HEXISTS", *each) if each.field else (b"EXISTS", each.key)) for each in unknown]
-        yield from (each for each, reply in zip(unknown, self._server.each(db, asks), strict=True) if reply != 1)
+    def _not_in_cluster(self, db: int, keys: list[Named], lost: set[Name]) -> list[Named]:
+        """Return those that go to a branch, or are neither written nor live."""
+        away = [each for each in keys if self._for_branch.has(db, each.key)]
+        unknown = [each for each in keys if not self._for_branch.has(db, each.key) and (db, each.key) not in lost]
+        asks = [pack((b"HEXISTS", each.key, each.field) if each.field else (b"EXISTS", each.key)) for each in unknown]
+        return away + [each for each, reply in zip(unknown, self._server.each(db, asks), strict=True) if reply != 1]

@@ -9,7 +9,7 @@ from kvnode import versions
 from kvnode.admin.history.backup_file import read_backup
 from kvnode.admin.recover.finding.point import undone_by
 from kvnode.admin.recover.finding.selection import Name
-from kvnode.admin.recover.folder import Job
+from kvnode.admin.recover.folder import Folder, Job, short_digest
 from kvnode.admin.recover.lost.bullmq import queue_among
 from kvnode.admin.recover.values import StoredKey
 from kvnode.log.checkpoint import key_entries, place_of, write_state
@@ -38,23 +38,38 @@ class ForBranch:
         return [*sorted(self.queues), *self.patterns]
 
 
-def keys_in_branches(files: Iterable[Path], option: str) -> set[int]:
-    """Return the hashes of the names in those files that were saved for the mistake that `option` undoes."""
-    found: set[int] = set()
-    for source in (read_backup(REAL, file) for file in files):
-        if source.state and source.end.seq == undone_by(option).first_seq:
-            for block in source.state.blocks():
-                found.update(hash(place_of(entry)) for entry in key_entries(block))
-    return found
+class Branches:
+    """The files and directories of the branches for one job's mistake. `names` tell them from each other."""
 
+    def __init__(self, folder: Folder, job: Job) -> None:
+        self._folder, self._job, self._seq = folder.path, job, undone_by(job.option).first_seq
 
-def save_for_branch(path: Path, job: Job, rows: Iterable[StoredKey]) -> None:
-    """Write `rows`, which must be in order.
+    def _directory(self, kind: str, names: Sequence[object]) -> Path:
+        """Return a branch's directory.
 
-    Safety: With the whole past state, workers would repeat the jobs of other queues."""
-    end = RecordEnd(undone_by(job.option).first_seq, 1)
-    with replacing(REAL, path) as fd:
-        write_state(REAL, path, fd, job.cluster_id, end, job.time_ms, _entries(rows))
+        Safety: A narrower command names the same one, where no second branch can repeat the jobs."""
+        return self._folder / f"{kind}-{short_digest(self._job.identity, self._seq, names)[:8]}"
+
+    def keys_in_others(self, names: Sequence[object]) -> set[int]:
+        """Return the hashes of the keys in the other branches that have been started."""
+        found: set[int] = set()
+        for file in self._folder.glob("queues-*-*.backup"):
+            directory = file.with_name(file.name.rpartition("-")[0])
+            if directory.is_dir() and directory != self._directory("queues", names):
+                source = read_backup(REAL, file)
+                for block in source.state.blocks() if source.state and source.end.seq == self._seq else ():
+                    found.update(hash(place_of(entry)) for entry in key_entries(block))
+        return found
+
+    def save(self, kind: str, names: Sequence[object], rows: Iterable[StoredKey]) -> None:
+        """Write `rows`, which must be in order, and note the branch in the job.
+
+        Safety: With the whole past state, workers would repeat the jobs of other queues."""
+        job, directory = self._job, self._directory(kind, names)
+        path = Path(f"{directory}-{short_digest(job.option, job.pattern)[:8]}.backup")
+        with replacing(REAL, path) as fd:
+            write_state(REAL, path, fd, job.cluster_id, RecordEnd(self._seq, 1), job.time_ms, _entries(rows))
+        job.branches[kind] = [str(path), str(directory)]
 
 
 def _entries(rows: Iterable[StoredKey]) -> Iterator[Entry]:

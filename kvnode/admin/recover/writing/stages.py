@@ -25,20 +25,20 @@ def read_batches(path: Path) -> Iterator[list[StoredKey]]:
 
 
 class Stages:
-    """The lost keys, in batches of one database and stage. `types` are those that occur."""
+    """Keys in batches of one database and stage. The files are named after `place`."""
 
-    def __init__(self, lost: Iterable[StoredKey], work: Path) -> None:
-        self._paths = [work / f"stage-{number}" for number in range(max(STAGES.values()) + 1)]
-        self.types: set[bytes] = set()
+    def __init__(self, rows: Iterable[StoredKey], place: Path) -> None:
+        self._paths = [Path(f"{place}-{number}") for number in range(max(STAGES.values()) + 1)]
+        self.count = 0
         with ExitStack() as stack:
             files = [stack.enter_context(writing_frames(path)) for path in self._paths]
-            for batch in batches_of(lost):
+            for batch in batches_of(rows):
                 parts: list[list[StoredKey]] = [[] for _ in files]
                 for row in batch:
                     parts[0 if has_only_numbers(row) else STAGES[row.type]].append(row)
                 for append, part in zip(files, parts, strict=True):
                     if part:
-                        self.types.add(part[0].type)
+                        self.count += len(part)
                         append(part)
 
     def counters(self) -> Iterator[list[StoredKey]]:

@@ -10,19 +10,21 @@ from pathlib import Path
 from kvclient.migration.pieces import LIST, SET, ZSET
 from kvclient.migration.servers.server import Server
 from kvnode.admin.errors import Refusal
-from kvnode.admin.recover.finding.selection import Name
+from kvnode.admin.recover.finding.selection import Name, Tally
 from kvnode.admin.recover.lost.bullmq import Queues, queue_among
 from kvnode.admin.recover.lost.counters import Restart, live_restarts, logged_restarts
 from kvnode.admin.recover.lost.dropped import in_no_queue
+from kvnode.admin.recover.lost.lookalikes import lookalikes
 from kvnode.admin.recover.lost.pauses import Pauses
 from kvnode.admin.recover.lost.scanning import Later
 from kvnode.admin.recover.lost.undo import Undo
-from kvnode.admin.recover.values import StoredKey
+from kvnode.admin.recover.values import StoredKey, keys_in
 from kvnode.admin.recover.writing.celery import without_finished_tasks
 from kvnode.admin.recover.writing.conflicts import Conflicts, DataCheck, OnConflict
-from kvnode.admin.recover.writing.for_branch import ForBranch
+from kvnode.admin.recover.writing.for_branch import Branches, ForBranch
 from kvnode.admin.recover.writing.plan import Preview
 from kvnode.admin.recover.writing.stages import Stages
+from kvnode.log.checkpoint import key_entries
 from kvnode.node.cache.rules import CacheRules
 from kvnode.store.database import DATABASES
 from kvnode.store.glob import matcher
@@ -43,7 +45,7 @@ class Choice:
 class Triage:
     """Sorts out the keys of one recovery, and notes the reasons in `preview`.
 
-    Call the methods in their order. They raise the errors of Server and Undo, and leave temporary files in `work`."""
+    Call the public methods in their order. They raise the errors of Server and Undo, and leave temporary files in `work`."""
 
     def __init__(self, server: Server, undo: Undo, later: Later, work: Path, choice: Choice) -> None:
         self._server, self._undo, self._later, self._work, self._choice = server, undo, later, work, choice
@@ -52,60 +54,80 @@ class Triage:
         self._restarts: list[Restart] = []
         self._in_other_branches: set[int] = set()
         self._waiting: set[Name] = set()
-        self.for_branch = ForBranch((), set())
-        self.preview = Preview(
-            recovered=undo.recovered, superseded=undo.superseded, reordered=undo.reordered, deleted=undo.deleted
-        )
+        self._for_branch = ForBranch((), set())
+        self.preview = Preview(recovered=undo.recovered, reordered=undo.reordered)
 
     def sort(self, lost: Iterable[StoredKey], *, is_log_complete: bool) -> None:
         """Read the lost keys, and find the counters that have restarted."""
         undo, preview, server = self._undo, self.preview, self._server
         if self._skipped.is_declared:
             lost = self._without_cache(lost)
-        self._stages = Stages(map(self._queues.examine, self._corrected(lost, pauses := self._pauses())), self._work)
+        self._stages = Stages(
+            map(self._queues.examine, self._corrected(lost, pauses := self._pauses())), self._work / "lost"
+        )
         preview.resumed, preview.paused = pauses.resumed, pauses.left
         colliding: set[Name] = set()
         if not undo.replaces:
             is_undo = undo.point.undone is not None
-            logged = logged_restarts(undo.point, self._later)
+            logged = logged_restarts(undo.point, self._later, undo.point.seq)
             only_lower = is_log_complete or undo.again or not is_undo
             live = (live_restarts(server, batch, only_lower=only_lower) for batch in self._stages.counters())
             found = {each[:2]: each for each in chain(chain.from_iterable(live), reversed(logged))}
             self._restarts = [each for each in found.values() if not self._skipped.covers(*each.name, False)]
             names = (each.name for each in self._restarts)
             colliding = self._queues.colliding(server, undo.timeline.restarted, names, is_undo=is_undo)
-        self.for_branch = ForBranch(self._choice.patterns, colliding)
+        self._for_branch = ForBranch(self._choice.patterns, colliding)
 
-    def find_conflicts(self, in_other_branches: set[int]) -> None:
-        """Fill `preview.conflicts`. `in_other_branches` has the hashes of the keys that must not be written again."""
+    def settle_conflicts(self, branches: Branches) -> None:
+        """Find the conflicts that the operator's choice leaves, and save the keys that go to a branch."""
+        if not self._undo.again:  # Safety: Workers may have run the jobs in the branch of an earlier choice.
+            self._in_other_branches = branches.keys_in_others(self._for_branch.names)
+        self._find_conflicts()
+        if self.preview.conflicts and self._choice.on_conflict is OnConflict.BRANCH:
+            self._send_all_to_branch()
+        if self._for_branch and (first := next(rows := self._branch_rows(), None)):
+            branches.save("queues", self._for_branch.names, chain([first], rows))
+
+    def _find_conflicts(self) -> None:
         undo, preview = self._undo, self.preview
-        self._in_other_branches = in_other_branches
         # With restarted ids, a key that seems to be deleted or superseded may be lost after all.
-        if undo.replaces or not (self._stages.types or undo.deleted.count or undo.superseded.count):
+        if undo.replaces or not (self._stages.count or preview.cached.count or undo.deleted or undo.superseded):
             return
         preview.conflicts = conflicts = Conflicts([each for each in self._restarts if not self._is_away(*each.name)])
-        is_all_lost_written = undo.affected.is_whole and not (preview.cached.count or self.for_branch)
-        if self._stages.types & {LIST, ZSET, SET} and not is_all_lost_written:
-            check = DataCheck(self._server, self._rows_here, self.for_branch, self._skipped)
-            check.add_to(conflicts, undo.point)
+        self._check_data()
+        if undo.affected.spares_queues and not undo.again:
+            conflicts.lookalikes = lookalikes(undo.point, undo.queue_seqs, self._later)
         if self._choice.on_conflict is OnConflict.WARN:  # Safety: Workers would drop these jobs at once.
             self._waiting = {each.queue for each in conflicts.without_data if each.is_cache}
 
-    def send_all_to_branch(self) -> None:
+    def _check_data(self) -> None:
+        undo, leaves_keys_out = self._undo, bool(self.preview.cached.count or self._for_branch)
+        if undo.affected.is_whole and not leaves_keys_out:
+            return
+        rows: Iterable[StoredKey] = ()
+        if undo.affected.spares_queues and leaves_keys_out:
+            state = undo.point.source.state_at(undo.point.last_seq, place=self._work / "state")
+            rows = (row for row in keys_in(key_entries(state.entries())) if row.type in (LIST, ZSET, SET))
+        spared = Stages(rows, self._work / "spared").rows
+        check = DataCheck(self._server, self._rows_here, spared, self._for_branch, self._skipped)
+        check.add_to(self.preview.conflicts, undo.point)
+
+    def _send_all_to_branch(self) -> None:
         """Settle the conflicts, apart from those about keys that are not among the lost ones."""
-        self.for_branch = ForBranch([b"*"], set())
-        self.preview.conflicts = conflicts = Conflicts()
+        self._for_branch = ForBranch([b"*"], set())
+        self.preview.conflicts = Conflicts(lookalikes=self.preview.conflicts.lookalikes)
         if not self._undo.affected.is_whole:
-            DataCheck(self._server, self._rows_here, self.for_branch, self._skipped).add_to(conflicts, self._undo.point)
+            self._check_data()
 
     def find_what_remains(self) -> None:
-        """Note the keys that will be in no queue, and the queues that later deletions keep out."""
+        """Note the keys that will be in no queue, and those that later writes keep out."""
         undo, preview = self._undo, self.preview
-        preview.deleted_queues = [name for name in undo.deleted_queues if not self._is_away(*name)]
-        if undo.affected.has_deleted_keys:
+        preview.superseded, preview.deleted = Tally.of(self._here(undo.superseded)), Tally.of(self._here(undo.deleted))
+        preview.deleted_queues, preview.resumed = self._here(undo.deleted_queues), preview.resumed - preview.colliding
+        if undo.affected.spares_queues:
             place = self._work / "queues"
             unqueued = in_no_queue(undo.point, undo.affected.scope, self._rows_here, self._later, place)
-            preview.unqueued = [name for name in unqueued if not self.for_branch.has(*name)]
+            preview.unqueued = [name for name in unqueued if not self._for_branch.has(*name)]
 
     def batches(self) -> tuple[Iterator[list[StoredKey]], Iterator[list[StoredKey]]]:
         """Return the keys for the plan: the counters that clients must not restart meanwhile, and then the rest."""
@@ -117,23 +139,23 @@ class Triage:
             return self._for_plan(known), self._for_plan(counters, self._stages.others())
         return self._for_plan(known, counters), self._for_plan(self._stages.others())
 
-    def branch_rows(self) -> Iterator[StoredKey]:
+    def _branch_rows(self) -> Iterator[StoredKey]:
         """Yield the keys for the branch in order. Raises Refusal if a pattern matches none."""
         preview, unused = self.preview, {pattern: matcher(pattern) for pattern in self._choice.patterns}
         pauses = self._pauses()
         for row in self._corrected(self._undo.for_branch().lost(self._work / "branch"), pauses):
-            if self.for_branch.has(row.db, row.name):
+            if self._for_branch.has(row.db, row.name):
                 unused = {pattern: matches for pattern, matches in unused.items() if not matches(row.name)}
                 if hash(row[:2]) not in self._in_other_branches:
                     preview.for_branch.add(row.db, [row.name])
-                    preview.colliding.update(filter(None, [queue_among(self.for_branch.queues, row.db, row.name)]))
+                    preview.colliding.update(filter(None, [queue_among(self._for_branch.queues, row.db, row.name)]))
                     yield row
         for pattern in unused:  # Safety: After a typing error, the keys would be written to the cluster.
             raise Refusal(f"--to-branch {pattern.decode(errors='replace')!r} matches none of the lost keys")
 
     def _for_plan(self, *parts: Iterable[list[StoredKey]]) -> Iterator[list[StoredKey]]:
         for batch in chain(*parts):
-            if self.for_branch or self._in_other_branches or self._waiting:
+            if self._for_branch or self._in_other_branches or self._waiting:
                 for row in batch:
                     self.preview.in_other_branch.add(row.db, [row.name] * (hash(row[:2]) in self._in_other_branches))
                 batch = [row for row in batch if not self._is_away(*row[:2]) and row[:2] not in self._waiting]
@@ -141,7 +163,10 @@ class Triage:
                 yield batch
 
     def _is_away(self, db: int, key: bytes) -> bool:
-        return self.for_branch.has(db, key) or hash((db, key)) in self._in_other_branches
+        return self._for_branch.has(db, key) or hash((db, key)) in self._in_other_branches
+
+    def _here(self, names: list[Name]) -> list[Name]:
+        return [name for name in names if not self._is_away(*name)]
 
     def _rows_here(self, *types: bytes) -> Iterator[StoredKey]:
         """Yield the lost keys of these types that no other branch has."""

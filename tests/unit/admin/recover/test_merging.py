@@ -75,7 +75,11 @@ def test_each_large_removal_of_elements_is_listed_and_undone(client):
     client.rpop("right", 30)
     output = recover()
     assert '100 elements removed from "hash"' in output
-    for command in commands_in(output):
+    for_hash, *others = commands_in(output)
+    assert "Undo that removal if it is listed" in recover(
+        *for_hash, "--yes", code=1
+    )  # Its fields are ids in the lists.
+    for command in others:
         recover(*command, "--yes")
     assert contents(client) == [OLD] * 6
 
