@@ -184,12 +184,13 @@ class Clients:
         session = self._sessions.clients.get(session_id)
         if session is not None and not session.is_ending:
             session.is_ending = True
-            if session.is_idle:
+            is_idle = session.is_idle
+            # Safety: A late reply may just have been written. By the time of the close, that is no longer known.
+            self._sessions.listeners.on_input_end(session)
+            if is_idle:
                 self._turn.outputs.client_closes.append(session_id)
-            else:
-                self._sessions.listeners.on_input_end(session)
-                if self._sessions.are_paused or id(session) in self._sessions.waiting:
-                    self._sessions.enqueue(session)  # A paused command or a waiting subscription must not run later.
+            elif self._sessions.are_paused or id(session) in self._sessions.waiting:
+                self._sessions.enqueue(session)  # A paused command or a waiting subscription must not run later.
 
     def on_backed_up(self, session_id: int, is_backed_up: bool) -> None:
         """Record whether the client has too many unread replies. Meanwhile, its commands neither run nor time out."""

@@ -182,6 +182,24 @@ def test_a_job_returns_if_its_late_reply_crosses_the_workers_disconnect(goes_on)
     assert returns(cluster) != goes_on
 
 
+def test_a_job_returns_if_a_slow_turn_follows_the_end_of_its_workers_input(monkeypatch):
+    cluster = led_by("A")
+    ask(cluster, "RPUSH queue:q a")
+    cluster.hold("A>B")
+    worker = cluster.client("B").send("BLPOP queue:q 0")
+    cluster.run(300)
+    cluster.heal()
+    cluster.run(5)
+    assert worker.take()
+    worker.host.post(ev.CLIENT_EOF, worker.id)
+    with monkeypatch.context() as runtime:  # The runtime reports the close in a later turn.
+        runtime.setattr(worker.host, "disconnect", lambda client: None)
+        worker.host.turn()
+    cluster.now_ms += 250
+    worker.close()
+    assert returns(cluster)
+
+
 def test_a_job_returns_if_its_node_freezes_before_the_reply_leaves():
     cluster, worker = popped("A", ids="A")
     cluster.now_ms += 2_000
