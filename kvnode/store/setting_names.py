@@ -7,6 +7,7 @@ USER: Final = b"user:"
 """A user's name follows. The value holds the user's rules, with password hashes."""
 CONFIG: Final = b"config:"
 """A setting's name follows. The value starts with `=`, so that an empty string is no deletion."""
+CACHE_DECLARATIONS: Final = (b"config:cache_keys", b"config:cache_databases", b"config:maxmemory_policy")
 CLAIMS: Final = b"archive:claims"
 """The value holds the claims of the last CLAIMS_MAX archived terms (node/commands/archive_claims.py)."""
 CLAIMS_MAX: Final = 64

@@ -130,21 +130,23 @@ class Application:
     def _work_with_acknowledgment(self, client):
         if self._held:
             (id, token), self._held = self._held, None
-            pipeline = client.pipeline().lrem(self.active, 1, id)
+            pipeline, current = client.pipeline().lrem(self.active, 1, id), self._read(client, id)
             self._delete_data(pipeline, id)
-            if not all(pipeline.execute()):
-                self.unseen.add(token)
+            if not all(pipeline.execute()) or current != token:  # A new job may have got this id.
+                self.unseen |= {token, current}
         elif id := client.lmove(self.queue, self.active, "LEFT", "RIGHT"):
             self._held = id, self._run(client, id)
         return bool(id)
 
+    def _read(self, client, id):
+        if self.storage == "string":
+            return client.get(self.data_key(id))
+        return client.hget(self.data_key(id), id if self.storage == "field" else "data")
+
     def _run(self, client, id):
         """A worker drops a job that has no data."""
-        key = self.data_key(id)
-        token = (
-            client.get(key) if self.storage == "string" else client.hget(key, id if self.storage == "field" else "data")
-        )
-        self.runs.update([token] * bool(token))
+        if token := self._read(client, id):
+            self.runs[token] += 1
         return token
 
     def _delete_data(self, client, id):

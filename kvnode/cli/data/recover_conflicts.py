@@ -14,8 +14,8 @@ from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.recover.finding.deletions import ELEMENT_SPANS_MAX
 from kvnode.admin.recover.finding.point import undone_by
 from kvnode.admin.recover.folder import Job
-from kvnode.admin.recover.writing.conflicts import Conflicts, OnConflict
-from kvnode.admin.recover.writing.triage import Choice
+from kvnode.admin.recover.writing.choice import Choice, OnConflict
+from kvnode.admin.recover.writing.conflicts import Conflicts
 from kvnode.cli.data.recover_report import command_line
 
 HARMLESS = (

@@ -8,11 +8,12 @@ routine.
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from heapq import heappop, heappush
-from itertools import chain
+from itertools import chain, islice
 
 from kvnode import versions
 from kvnode.admin.history.history import History
@@ -30,6 +31,8 @@ LISTED_MAX, ROUTINE_LISTED_MAX = 5, 2
 """The limit for flushes, and for the deletions of each size."""
 SPANS_MAX, ELEMENT_SPANS_MAX = 10, 500
 """The ranges of seqs in a command. For deleted keys, --deletions-only can skip the entries in between instead."""
+PARTS_MAX, SMALL_KEPT_MAX = 10, 1000
+"""The small deletions that are listed with a large one, and those that wait for a large one to end."""
 EVICTED_PREFIXES_MAX = 1000
 CAPPED_MAX = 1000
 """An entry that adds to a key and removes up to this many elements from it keeps it at its usual length."""
@@ -45,6 +48,8 @@ class Kind(Enum):
     ROUTINE = auto()
     """Each entry deletes a few keys and writes others, as when a job finishes."""
     ELEMENTS = auto()
+    LOWEST = auto()
+    """Each entry removes the lowest members of a sorted set, as a scheduler does with the jobs that are due."""
     FEW_ELEMENTS = auto()
     """Each entry removes a few elements. The burst is listed if their key is not refilled meanwhile."""
     UNCLEAR_LIST = auto()
@@ -77,8 +82,11 @@ class Deletion:
     others: int = 0
     """The number of other entries that removed something meanwhile."""
     pushed: int = 0
-    """How many elements lists got meanwhile, if it took only the lowest members of sorted sets."""
+    """How many elements lists got meanwhile, if its kind is LOWEST."""
     is_cache: bool = False
+    last_ms: int = 0
+    parts: list[Deletion] = field(default_factory=list)
+    """The small deletions at the same time."""
     has_routine: bool = False
     has_dequeues: bool = False
     """Another entry removed a few elements just before one of its own, as when a job is dequeued and then deleted."""
@@ -91,6 +99,16 @@ class Deletion:
     def is_scheduling(self) -> bool:
         """Whether it looks like a scheduler that takes due jobs, and enqueues them in later entries."""
         return 0 < self.elements <= self.pushed
+
+    @property
+    def is_usual(self) -> bool:
+        return self.is_cache or self.is_scheduling or self.kind in (Kind.ROUTINE, Kind.FEW_ELEMENTS)
+
+    def adopt(self, others: Iterable[Deletion]) -> None:
+        near = (
+            each for each in others if self.time_ms - KEY_MS < each.last_ms and each.time_ms < self.last_ms + KEY_MS
+        )
+        self.parts += islice(near, PARTS_MAX - len(self.parts))
 
     @property
     def spans_max(self) -> int:
@@ -111,21 +129,32 @@ class Deletion:
 
 
 def recent_deletions(source: History, scope: Scope, report: Callable[[int], None]) -> tuple[list[Deletion], int]:
-    """Return the latest deletions of each size in log order, and the number of those that are left out."""
+    """Return the latest deletions of each size in log order, and the number of those that are left out.
+
+    Safety: A mistake can have small parts, such as a queue's schedule. Those at the time of a listed large deletion are
+    listed too, however many the application has made since."""
     latest: dict[tuple[object, ...], list[Deletion]] = {}
+    small: deque[Deletion] = deque(maxlen=SMALL_KEPT_MAX)
     total = 0
     for deletion in _Finder(source, scope).deletions(report):
         if deletion.kind is Kind.FEW_ELEMENTS and deletion.weight < (BULK if scope.pattern is None else 1):
             continue
         total += 1
-        is_usual = deletion.is_cache or deletion.is_scheduling or deletion.kind in (Kind.ROUTINE, Kind.FEW_ELEMENTS)
         own_kind = deletion.kind if deletion.is_unclear or deletion.kind is Kind.EVICTED else None
-        sizes = deletion.weight >= LARGE and not is_usual, deletion.weight >= BULK
-        group = bool(deletion.flush), own_kind, is_usual, *sizes
+        sizes = deletion.weight >= LARGE and not deletion.is_usual, deletion.weight >= BULK
+        group = bool(deletion.flush), own_kind, deletion.is_usual, *sizes
         similar = sorted([*latest.get(group, ()), deletion], key=lambda each: each.spans[-1].stop)
-        latest[group] = similar[-(ROUTINE_LISTED_MAX if is_usual else LISTED_MAX) :]
-    listed = sorted(chain.from_iterable(latest.values()), key=lambda each: each.spans[0].start)
-    return listed, total - len(listed)
+        latest[group] = similar[-(ROUTINE_LISTED_MAX if deletion.is_usual else LISTED_MAX) :]
+        if deletion.is_usual or deletion.flush or deletion.kind is Kind.EVICTED:
+            continue
+        if deletion.weight >= BULK:
+            deletion.adopt(small)
+        else:
+            small.append(deletion)
+            for large in chain.from_iterable(latest.values()):
+                large.adopt([deletion] * (large.weight >= BULK and not large.is_usual))
+    shown = {id(part): part for each in chain.from_iterable(latest.values()) for part in (each, *each.parts)}
+    return sorted(shown.values(), key=lambda each: each.spans[0].start), total - len(shown)
 
 
 @dataclass(slots=True)
@@ -162,7 +191,7 @@ class _Finder:
         self._bursts: dict[tuple[Kind, bytes | None], _Burst] = {}
         self._draining: dict[Name, Deletion] = {}
         self._scheduling: dict[bytes | None, Deletion] = {}
-        """The open bursts of ELEMENTS that have taken only the lowest members of sorted sets."""
+        """The open bursts of LOWEST."""
         self._dequeues: dict[bytes | None, int] = {}
         """The last entry of each open burst of FEW_ELEMENTS, until a deletion adopts it."""
         self._last_dequeue: tuple[int, bytes | None] = 0, None
@@ -251,7 +280,7 @@ class _Finder:
             if deletion.kind is Kind.FEW_ELEMENTS:
                 self._draining.pop(deletion.example, None)
                 self._dequeues.pop(id[1], None)
-            elif deletion.kind is Kind.ELEMENTS:
+            elif deletion.kind is Kind.LOWEST:
                 self._scheduling.pop(id[1], None)
             if not deletion.keys and not deletion.has_several and deletion.pattern:
                 # Safety: Workers remove elements from other keys with the same prefix.
@@ -276,14 +305,12 @@ class _Finder:
         if keys:
             kind = Kind.ROUTINE if is_routine else self._kind_of_deletion([*removal.keys], pattern)
         else:
-            kind = Kind.ELEMENTS if weight >= BULK or self._is_last_batch(pattern, effects) else Kind.FEW_ELEMENTS
+            kind = self._kind_of_removal(weight, pattern, effects)
         id = kind, pattern if self._scope.pattern is None or not keys else None
         # Safety: A scheduler empties its key again and again, and the mistake may be only the last of those entries.
         if (open := self._bursts.get(id)) and open.deletion.is_unclear and open.deletion.example == names[0]:
             yield from self._end([id])
         burst = self._burst_for(seq, *id, names[0])
-        if kind is Kind.ELEMENTS:
-            self._note_scheduling(burst.deletion, pattern, effects)
         burst.add_entry(seq, self._number)
         burst.deletion.has_routine |= removal.is_routine
         if kind is Kind.FEW_ELEMENTS:
@@ -295,6 +322,7 @@ class _Finder:
         )
         deletion = burst.deletion
         deletion.keys += len(keys)
+        deletion.last_ms = self._time_ms
         # An entry may remove one job from several keys, of which only the first is checked for additions.
         deletion.weight += elements[names[0]] if kind is Kind.FEW_ELEMENTS else weight
         deletion.is_cache &= all(self._cache.rules.covers(db, key, False) for db, key in names)
@@ -312,12 +340,10 @@ class _Finder:
             return Kind.UNCLEAR_ZSET
         return Kind.UNCLEAR_LIST if self._sketch.size(keys[0], "list") else Kind.KEYS
 
-    def _note_scheduling(self, deletion: Deletion, pattern: bytes | None, effects: Effects) -> None:
-        if not all(self._takes_lowest(db, effect) for db, effect in effects if removed_count(effect)):
-            self._scheduling.pop(pattern, None)
-            deletion.pushed = 0
-        elif not deletion.spans:
-            self._scheduling[pattern] = deletion
+    def _kind_of_removal(self, weight: int, pattern: bytes | None, effects: Effects) -> Kind:
+        is_lowest = all(self._takes_lowest(db, effect) for db, effect in effects if removed_count(effect))
+        kind = Kind.LOWEST if is_lowest else Kind.ELEMENTS
+        return kind if weight >= BULK or self._is_last_batch((kind, pattern), effects) else Kind.FEW_ELEMENTS
 
     def _takes_lowest(self, db: int, effect: Entry) -> bool:
         if effect[0] == "EMPTY":
@@ -332,6 +358,8 @@ class _Finder:
             heappush(self._ends, (self._time_ms, seq, id))
             if kind is Kind.FEW_ELEMENTS:
                 self._draining[example] = deletion
+            elif kind is Kind.LOWEST:
+                self._scheduling[pattern] = deletion
         return self._bursts[id]
 
     def _adopt_dequeue(self, deletion: Deletion, pattern: bytes | None) -> None:
@@ -342,9 +370,9 @@ class _Finder:
             deletion.spans[0] = range(min(seq, deletion.spans[0].start), deletion.spans[0].stop)
             deletion.has_dequeues = True
 
-    def _is_last_batch(self, pattern: bytes | None, effects: Effects) -> bool:
-        """A script that removes in batches ends with a short one. A worker takes one element from a queue."""
-        burst = self._bursts.get((Kind.ELEMENTS, pattern))
+    def _is_last_batch(self, id: tuple[Kind, bytes | None], effects: Effects) -> bool:
+        """Return whether an entry is the short batch with which a script ends, and no worker's step."""
+        burst = self._bursts.get(id)
         return burst is not None and all(
             (db, key_of(effect)) == burst.deletion.example and (count > 1 or effect[0] in ("HDEL", "SREM"))
             for db, effect in effects

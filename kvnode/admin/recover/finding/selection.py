@@ -39,6 +39,7 @@ class Scope:
     def __init__(self, pattern: bytes | None, db: int | None, *, includes_cache: bool = False) -> None:
         self.pattern, self.db, self.includes_cache = pattern, db, includes_cache
         self.prefix = literals_of(pattern or b"")[0]
+        self.names_one_key = pattern is not None and not re.search(rb"[*?[]", re.sub(rb"(?s)\\.", b"", pattern))
         self._matches = None if pattern is None else matcher(pattern)
 
     def has(self, db: int, key: bytes) -> bool:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import chain
+from math import inf
 from typing import NamedTuple
 
 from kvclient.migration.pieces import STRING
@@ -142,5 +143,5 @@ def live_restarts(server: Server, rows: list[StoredKey], *, only_lower: bool) ->
     if not old or not server.ask(rows[0].db, b"EXISTS", *old):
         return
     for key, reply in zip(old, server.each(rows[0].db, for_each([*old], b"GETRANGE", b"0", b"20")), strict=True):
-        if (new := _number(reply)) is not None and (new < old[key] or not only_lower):
+        if (new := _number(reply)) is not None and new < min(old[key] if only_lower else inf, FIRST_VALUE_MAX):
             yield Restart((rows[0].db, key), None, old[key], new)

@@ -6,7 +6,7 @@ A worker that takes an id while its key is missing drops the id. Recovering the 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Container, Iterable
 from pathlib import Path
 
 from kvclient.migration.pieces import HASH, LIST, STRING, ZSET
@@ -27,15 +27,26 @@ from kvnode.store.verbs import added_by, deletes_key, flushed_by, key_of, keys_o
 
 
 def in_no_queue(
-    point: RecoveryPoint, scope: Scope, lost: Rows, later: Later, place: Path, *, after_seq: int = 0
+    point: RecoveryPoint,
+    scope: Scope,
+    lost: Rows,
+    later: Later,
+    place: Path,
+    *,
+    after_seq: int = 0,
+    kept_out: Container[Name] = (),
 ) -> list[Name]:
     """Return those among the `lost` keys, for the removals after `after_seq`. Temporary files are named after `place`.
 
-    The undone entries of a queue outside `scope` do not count, because another run may still recover it."""
+    The undone entries of a queue outside `scope` or in `kept_out` do not count, because another run may recover it."""
+
+    def is_elsewhere(name: Name) -> bool:
+        return not scope.has(*name) or name in kept_out
+
     if not (names := _shortened(point, later, after_seq)):
         return []
     ids = {hash((row.db, id)) for row in lost(STRING, HASH) for id in _ids_of(row)}
-    if not ids or not (left := _departures(point, scope, later, names, ids, place)):
+    if not ids or not (left := _departures(point, is_elsewhere, later, names, ids, place)):
         return []
     for row in lost(LIST, ZSET):
         for id in elements_in(row):
@@ -69,7 +80,12 @@ def _shortened(point: RecoveryPoint, later: Later, after_seq: int) -> set[Name]:
 
 
 def _departures(
-    point: RecoveryPoint, scope: Scope, later: Later, names: set[Name], ids: set[int], place: Path
+    point: RecoveryPoint,
+    is_elsewhere: Callable[[Name], bool],
+    later: Later,
+    names: set[Name],
+    ids: set[int],
+    place: Path,
 ) -> dict[Name, dict[bytes, int]]:
     """Return the queues that each of `ids` has left for good, each with the seq of that removal."""
     queues, undone = _Queues(), undone_by(point.option)
@@ -85,7 +101,7 @@ def _departures(
                 names = {each for each in names if each[0] not in flushed} - {(db, key) for key in keys_of(effect)}
             elif keys_of(effect) and (db, key := key_of(effect)) in names:
                 is_capped = any(added_by(each) and key_of(each) == key for _, each in effects)
-                counts = not is_capped and (seq not in undone or scope.has(db, key))
+                counts = not is_capped and not (seq in undone and is_elsewhere((db, key)))
                 for id in queues.apply(db, effect):
                     if counts and hash((db, id)) in ids and (db, key, id) not in others:
                         left[db, id][key] = seq

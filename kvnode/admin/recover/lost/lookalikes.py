@@ -18,6 +18,7 @@ from kvnode.store.verbs import key_of, removed_count
 
 ROUTINE_MS = 600_000
 """How long before and after the undone entries a similar one shows the application's routine."""
+_RANGE_VERBS = "LPOP", "RPOP", "ZREMRANGE", "EMPTY"
 
 
 def lookalikes(point: RecoveryPoint, queues: dict[Name, set[int]], later: Later) -> dict[Name, list[int]]:
@@ -44,8 +45,8 @@ def lookalikes(point: RecoveryPoint, queues: dict[Name, set[int]], later: Later)
 
 
 def _steps(effects: Effects, queues: Container[Name]) -> Iterator[tuple[Name, str]]:
-    """Yield the queues from which a small entry removes something, each with the verb."""
+    """Yield the queues from which a small entry removes something, each with its way of doing so."""
     for db, effect in effects if len(effects) < BULK else ():
         is_removal = effect[0] == "DEL" or 0 < removed_count(effect) < BULK
         if is_removal and (name := (db, key_of(effect))) in queues and not removed_by(effects).is_handover:
-            yield name, effect[0]
+            yield name, "range" if effect[0] in _RANGE_VERBS else effect[0]

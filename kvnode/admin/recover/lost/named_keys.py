@@ -2,7 +2,8 @@
 
 An element names a key if it is that key's name, a part of it after or between separators, or one of its fields. Ids are
 often small numbers, so that alone proves little. The keys count only if most elements of the queue name one of the
-same shape, such as `job:ID`.
+same shape, such as `job:ID`. Several queues may use the same numbers, so among such shapes only those count whose
+start is most like the queue's name.
 """
 
 from __future__ import annotations
@@ -45,6 +46,11 @@ def elements_in(row: StoredKey) -> Iterator[bytes]:
 
 def _ids_in(row: StoredKey) -> set[bytes]:
     return {each for each in islice(elements_in(row), QUEUE_IDS_MAX) if 0 < len(each) <= ID_BYTES_MAX}
+
+
+def _shared_parts(first: bytes, second: bytes) -> int:
+    """Return how many parts, each with its separator, two names have in common at their start."""
+    return sum(second.startswith(first[: found.end()]) for found in _SEPARATOR.finditer(first))
 
 
 class NamedKeys:
@@ -108,6 +114,10 @@ class NamedKeys:
         for id in ids:
             for named in found.get(id, ()):
                 by_shape[(named.key,) if named.field else named.key.rpartition(id)[::2]].append(named)
-        usual = (each for same in by_shape.values() if 2 * len(same) > len(ids) for each in same)
+        nearness = {
+            shape: _shared_parts(queue.name, shape[0]) for shape, same in by_shape.items() if 2 * len(same) > len(ids)
+        }
+        nearest = max(nearness.values(), default=0)
+        usual = (each for shape in nearness if nearness[shape] == nearest for each in by_shape[shape])
         alive = (each for each in usual if self.expires_ms.get((queue.db, each.key), now_ms) >= now_ms)
         return sorted(alive, key=lambda each: each.key)

@@ -59,7 +59,9 @@ class Affected:
     renamed: set[Name] = field(default_factory=set)
     """The sources and targets of all renames between the first and the last undone entry."""
     ids: set[int] = field(default_factory=set)
-    """With `deletions_only`, the hashes of the ids with which the names of the deleted keys may end."""
+    """With `deletions_only`, the hashes of the ids with which the names of the deleted keys may end.
+
+    If `scope` is one key, such as a queue, the deleted keys outside it count too."""
     has_removal: bool = False
     has_deleted_keys: bool = False
     """Keys were lost in another way than by a flush."""
@@ -83,8 +85,9 @@ class Affected:
         if undone:
             removal = evicted_by(effects) if undone.evicted else removed_by(effects)
             if undone.deletions_only and not removal.is_routine:
-                keys = (key for db, key in removal.keys if self.scope.has(db, key))
-                self.ids.update(hash(id) for key in keys for id in endings_of(key))
+                for db, key in removal.keys:
+                    if self.scope.has(db, key) or self.scope.names_one_key:
+                        self.ids.update(map(hash, endings_of(key)))
             self.has_removal |= bool(removal.flushed or removal.keys or removal.elements)
             self.has_deleted_keys |= bool(removal.keys)
             self.has_lost_elements |= bool(removal.elements)

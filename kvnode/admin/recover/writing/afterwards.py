@@ -14,12 +14,13 @@ from kvnode.admin.recover.lost.scanning import Later, entries_after
 from kvnode.admin.recover.lost.undo import QUEUES
 from kvnode.admin.recover.markers import is_marker, run_of
 from kvnode.admin.recover.values import StoredKey
+from kvnode.admin.recover.writing.choice import Choice
 from kvnode.admin.recover.writing.stages import read_batches
 from kvnode.store.verbs import added_by, key_of, keys_of, removed_names
 
 
 def check_afterwards(
-    job: Job, plan: Path, point: RecoveryPoint, scope: Scope, later: Later, work: Path, *, accepts_conflicts: bool
+    job: Job, plan: Path, point: RecoveryPoint, scope: Scope, choice: Choice, later: Later, work: Path
 ) -> None:
     """Note in `job` what needs the operator. `later` must reach beyond its last write."""
 
@@ -32,7 +33,8 @@ def check_afterwards(
         job.leave(Left.REVIVED, (row[:2] for row in rows))
     if job.checks_queues:
         job.leave(Left.IN_NO_QUEUE, in_no_queue(point, scope, planned, later, work / "queues", after_seq=job.read_seq))
-    if not accepts_conflicts and (names := {each.name for each in logged_restarts(point, later, job.read_seq)}):
+    restarts = () if choice.accepts_all else logged_restarts(point, later, job.read_seq)
+    if names := {each.name for each in restarts if not choice.accepts(each.name)}:
         job.leave(Left.RESTARTED, names.intersection(row[:2] for row in planned()))
 
 

@@ -1,13 +1,12 @@
 """Finds what the log cannot settle, before a recovery writes anything.
 
-A conflict is a counter that has restarted, a queue whose elements name keys that will not be written, or an undone entry
-that looks like a worker's.
+A conflict is a counter that has restarted, a queue whose elements name keys that will not be written, or an undone
+entry that looks like a worker's.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from enum import Enum
 from itertools import chain
 from typing import NamedTuple
 
@@ -21,16 +20,6 @@ from kvnode.admin.recover.lost.named_keys import Named, NamedKeys
 from kvnode.admin.recover.values import Rows
 from kvnode.admin.recover.writing.for_branch import ForBranch
 from kvnode.node.cache.rules import CacheRules
-
-
-class OnConflict(Enum):
-    """The values of --on-conflict."""
-
-    ASK = "ask"
-    WRITE = "write"
-    BRANCH = "branch"
-    WARN = "warn"
-    """This stands for --yes without that option. It writes all but the queues whose data is skipped as cache."""
 
 
 class WithoutData(NamedTuple):
@@ -53,6 +42,9 @@ class Conflicts:
 
     def __bool__(self) -> bool:
         return bool(self.restarts or self.without_data or self.lookalikes)
+
+    def names(self) -> list[Name]:
+        return [*(each.name for each in self.restarts), *(each.queue for each in self.without_data), *self.lookalikes]
 
 
 class DataCheck:

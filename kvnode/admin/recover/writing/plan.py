@@ -51,6 +51,8 @@ class Preview:
     for_branch: Tally = field(default_factory=Tally)
     in_other_branch: Tally = field(default_factory=Tally)
     conflicts: Conflicts = field(default_factory=Conflicts)
+    stops: bool = False
+    """The operator has yet to decide about some of those."""
     queued: int = 0
     """The number of elements that lists get."""
     changes: list[Change] = field(default_factory=list)

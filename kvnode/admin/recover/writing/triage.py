@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator
 from itertools import chain
 from pathlib import Path
 
@@ -20,7 +19,8 @@ from kvnode.admin.recover.lost.scanning import Later
 from kvnode.admin.recover.lost.undo import Undo
 from kvnode.admin.recover.values import StoredKey, keys_in
 from kvnode.admin.recover.writing.celery import without_finished_tasks
-from kvnode.admin.recover.writing.conflicts import Conflicts, DataCheck, OnConflict
+from kvnode.admin.recover.writing.choice import Choice, OnConflict
+from kvnode.admin.recover.writing.conflicts import Conflicts, DataCheck
 from kvnode.admin.recover.writing.for_branch import Branches, ForBranch
 from kvnode.admin.recover.writing.plan import Preview
 from kvnode.admin.recover.writing.stages import Stages
@@ -30,22 +30,10 @@ from kvnode.store.database import DATABASES
 from kvnode.store.glob import matcher
 
 
-@dataclass(frozen=True, slots=True)
-class Choice:
-    """What the operator has chosen: --on-conflict, and the patterns of --to-branch."""
-
-    on_conflict: OnConflict
-    patterns: Sequence[bytes]
-
-    @property
-    def accepts_conflicts(self) -> bool:
-        return self.on_conflict in (OnConflict.WRITE, OnConflict.WARN)
-
-
 class Triage:
     """Sorts out the keys of one recovery, and notes the reasons in `preview`.
 
-    Call the public methods in their order. They raise the errors of Server and Undo, and leave temporary files in `work`."""
+    Call the public methods in order. They raise the errors of Server and Undo, and leave temporary files in `work`."""
 
     def __init__(self, server: Server, undo: Undo, later: Later, work: Path, choice: Choice) -> None:
         self._server, self._undo, self._later, self._work, self._choice = server, undo, later, work, choice
@@ -85,6 +73,8 @@ class Triage:
         self._find_conflicts()
         if self.preview.conflicts and self._choice.on_conflict is OnConflict.BRANCH:
             self._send_all_to_branch()
+        else:
+            self.preview.stops = not all(map(self._choice.accepts, self.preview.conflicts.names()))
         if self._for_branch and (first := next(rows := self._branch_rows(), None)):
             branches.save("queues", self._for_branch.names, chain([first], rows))
 
@@ -95,7 +85,7 @@ class Triage:
             return
         preview.conflicts = conflicts = Conflicts([each for each in self._restarts if not self._is_away(*each.name)])
         self._check_data()
-        if undo.affected.spares_queues and not undo.again:
+        if undo.affected.spares_queues:
             conflicts.lookalikes = lookalikes(undo.point, undo.queue_seqs, self._later)
         if self._choice.on_conflict is OnConflict.WARN:  # Safety: Workers would drop these jobs at once.
             self._waiting = {each.queue for each in conflicts.without_data if each.is_cache}
@@ -126,18 +116,21 @@ class Triage:
         preview.deleted_queues, preview.resumed = self._here(undo.deleted_queues), preview.resumed - preview.colliding
         if undo.affected.spares_queues:
             place = self._work / "queues"
-            unqueued = in_no_queue(undo.point, undo.affected.scope, self._rows_here, self._later, place)
+            scope, kept_out = undo.affected.scope, set(undo.deleted_queues)
+            unqueued = in_no_queue(undo.point, scope, self._rows_here, self._later, place, kept_out=kept_out)
             preview.unqueued = [name for name in unqueued if not self._for_branch.has(*name)]
 
     def batches(self) -> tuple[Iterator[list[StoredKey]], Iterator[list[StoredKey]]]:
         """Return the keys for the plan: the counters that clients must not restart meanwhile, and then the rest."""
-        known = [[row] for row in self._queues.counters.values()]
-        counters = self._stages.counters()
-        if known:
-            counters = ([row for row in batch if not self._queues.is_counter(row)] for batch in counters)
-        if self._choice.accepts_conflicts:
-            return self._for_plan(known), self._for_plan(counters, self._stages.others())
-        return self._for_plan(known, counters), self._for_plan(self._stages.others())
+        known, choice, stages = [[row] for row in self._queues.counters.values()], self._choice, self._stages
+
+        def counters(*, is_accepted: bool) -> Iterator[list[StoredKey]]:
+            for batch in stages.counters():
+                rest = [row for row in batch if not self._queues.is_counter(row)] if known else batch
+                yield rest if choice.accepts_all else [row for row in rest if choice.accepts(row[:2]) == is_accepted]
+
+        guarded = () if choice.accepts_all else counters(is_accepted=False)
+        return self._for_plan(known, guarded), self._for_plan(counters(is_accepted=True), stages.others())
 
     def _branch_rows(self) -> Iterator[StoredKey]:
         """Yield the keys for the branch in order. Raises Refusal if a pattern matches none."""

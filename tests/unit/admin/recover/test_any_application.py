@@ -25,19 +25,19 @@ STEPS_MAX = 20
 
 
 class Mistake:
-    """Each of the `KINDS` removes something, and notes its entries in `seqs`."""
+    """Each of the `KINDS` removes something, and notes the first key of each entry in `seqs`."""
 
     KINDS = "flush", "flush_twice", "delete_all", "delete_one_by_one", "purge", "delete_data", "cancel_jobs"
 
     def __init__(self, application):
-        self.app, self.client, self.random, self.seqs = application, application.client, application.random, []
+        self.app, self.client, self.random, self.seqs = application, application.client, application.random, {}
         self.kind = self.random.choice(self.KINDS)
         getattr(self, self.kind)()
 
     def send(self, *command):
         before = self.app.seq()
         self.client.execute_command(*command)
-        self.seqs += range(before + 1, self.app.seq() + 1)
+        self.seqs |= dict.fromkeys(range(before + 1, self.app.seq() + 1), command[min(1, len(command) - 1)])
         self.app.forget_blocks()
 
     def flush(self):
@@ -87,6 +87,10 @@ class Operator:
         listing = recover()
         print(listing)
         commands = [each for each in commands_in(listing) if any(seq in _undone(each) for seq in self.mistake.seqs)]
+        for seq, key in self.mistake.seqs.items():  # The runbook says to narrow the list if it lacks something.
+            if not any(seq in _undone(each) for each in commands):
+                print(listing := recover("--match", key))
+                commands += [each for each in commands_in(listing) if seq in _undone(each)]
         assert commands, "the list lacks the mistake"
         self._pending = [[*each, *self.random.choice([[], ["--yes"], ["--yes", "--merge"]])] for each in commands]
         self._postponed = set()
@@ -156,7 +160,7 @@ def test_an_undo_is_right_or_says_what_is_left(monkeypatch, tmp_path, seed):
         for _ in range(20):
             app.produce()
         mistake = Mistake(app)
-        print(f"{mistake.kind} at {mistake.seqs}: {app}")
+        print(f"{mistake.kind} at {[*mistake.seqs]}: {app}")
         app.takes_ids = random.random() < 0.7
         app.run(random.choice([0, 5, 30]), 5)
         tools.before_send = lambda: random.random() < 0.03 and app.step()

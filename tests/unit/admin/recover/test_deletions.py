@@ -54,9 +54,10 @@ def test_an_expiry_is_not_listed(between, key, time_ms, is_listed):
 def test_a_burst_stands_out_from_routine_deletions():
     routine = [(1000 * second, ("DEL", b"lock:%d" % second)) for second in range(60)]
     burst = [(10_001 + 20 * number, ("DEL", b"order:%d" % number)) for number in range(200)]
-    (large, *small), omitted = recent_deletions(log(*sorted(routine + burst)), ALL, lambda _: None)
+    (before, large, *small), omitted = recent_deletions(log(*sorted(routine + burst)), ALL, lambda _: None)
     assert (large.undone.option, large.keys, large.others) == ("--undo 12-61,63-112,114-163,165-214", 200, 3)
-    assert (len(small), omitted) == (LISTED_MAX, 60 - LISTED_MAX)
+    assert [each.time_ms // 1000 for each in (before, *small)] == [*range(10, 15), *range(60 - LISTED_MAX, 60)]
+    assert omitted == 55 - LISTED_MAX
 
 
 NAMES = [b"%d" % number for number in range(200)]
