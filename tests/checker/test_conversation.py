@@ -44,8 +44,7 @@ REFUSED = {
     **{row.name: "disabled" for row in ROWS if row.name.startswith("CLUSTER|") and row.name != "CLUSTER|HELP"},
     "COMMAND|GETKEYS": "Invalid command",
     "COMMAND|GETKEYSANDFLAGS": "Invalid command",
-    **dict.fromkeys(("CONFIG|CLUSTERSET", "CONFIG|CLUSTERUNSET"), "-"),  # An unknown or a local setting.
-    "CONFIG|CACHEKEYS": "setting",
+    **dict.fromkeys(("CONFIG|CLUSTERSET", "CONFIG|CLUSTERUNSET", "CONFIG|CACHEKEYS"), "-"),  # A bad setting.
     "BACKUP": "-",
     "RELAY": "can be relayed",
     "CONFIG|SET": "CONFIG SET",
