@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import cache, cached_property
 
@@ -13,7 +14,10 @@ from kvnode.admin.history.point import Point
 from kvnode.admin.recover.finding.flushes import flush_seqs
 from kvnode.admin.recover.finding.selection import DELETIONS_ONLY, EVICTED, Scope, Undone
 from kvnode.admin.reporter import Reporter
-from kvnode.log.record import SEQ_MAX
+from kvnode.log.record import SEQ_MAX, Record
+
+Later = Callable[[], Iterable[Record]]
+"""Returns the records after a point, each time that it is called."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,9 @@ import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
+from itertools import chain
+from pathlib import Path
 
 from kvclient.migration.servers.server import Server
 from kvnode.admin.cluster.connector import Connector
@@ -18,13 +21,14 @@ from kvnode.admin.history.history import identity_of
 from kvnode.admin.history.places import RECENT_MS, Archive, BackupFile, Place, RunningCluster
 from kvnode.admin.recover.feed import flushed_since, runs_since
 from kvnode.admin.recover.finding.clones import refuse_clone
-from kvnode.admin.recover.finding.point import RecoveryPoint, Wanted, find_point
+from kvnode.admin.recover.finding.point import Later, RecoveryPoint, Wanted, find_point
 from kvnode.admin.recover.finding.selection import Scope
 from kvnode.admin.recover.folder import Folder, Job
+from kvnode.admin.recover.frames import read_frames, writing_frames
 from kvnode.admin.recover.markers import Markers
 from kvnode.admin.reporter import Reporter
 from kvnode.config.members import Address
-from kvnode.log.record import SEQ_MAX, Record
+from kvnode.log.record import SEQ_MAX, Record, decode_at
 from kvnode.node.cache.rules import CacheRules
 
 NAMED_LOGS_MAX = 3
@@ -73,27 +77,27 @@ class Sources:
             self._reporter.note(f"to search an earlier log, run: kvnode recover {shlex.quote(str(earlier))}")
         return fetched.moved_to(path)
 
-    def records_after(self, point: RecoveryPoint, place: Place | None, job: Job, *, again: bool) -> Iterator[Record]:
-        """Yield what followed the point, from an archive for a day. The cluster's log follows if saved or needed."""
+    def later(self, point: RecoveryPoint, place: Place | None, job: Job, *, again: bool) -> Later:
+        """Return what followed the point, from an archive for a day. The cluster's log follows if saved or needed."""
+        own: Later = partial(point.source.records_after, point.seq)
         seq = point.source.end.seq
-        yield from point.source.records_after(point.seq)
-        if isinstance(place, Archive):
-            with suppress(Refusal):  # The archive has a gap.
-                for record in place.read_range(point.seq, SEQ_MAX).records_after(seq):
-                    if record.time_ms > point.source.end_ms + RECENT_MS:
-                        break
-                    if record.first_seq > seq:
-                        seq = record.last_seq
-                        yield record
-        if place and not (again or self._newest) and job.identity == self._connector.cluster_identity:
-            own = {path.stem for path in self._folder.ledgers()} | {each.run for each in self._folder.unsettled()}
+        if isinstance(place, Archive):  # Each pass would download the records again.
+            with writing_frames(path := self._folder.work / "archived") as append:
+                for record in chain(own(), _next_day(place, point)):
+                    append(record.raw)
+                    seq = record.last_seq
+            own = partial(_records_in, path)
+        if place and not again and job.identity == self._connector.cluster_identity:
             # Safety: Only the cluster's log shows what clients deleted and colleagues recovered since the source ends.
-            if (point.undone and seq < job.seq) or runs_since(
-                self._server, seq, Markers(self._server, job).prefixes
-            ) - own:
-                self._newest = self.save_log(in_use=place.absolute)
-        if self._newest and self._newest.path != point.source.path:
-            yield from self._newest.read_recent().records_after(seq)
+            is_needed = (point.undone and seq < job.seq) or self._has_other_runs(job, seq)
+            self._newest = self.save_log(in_use=place.absolute) if is_needed else None
+        if (newest := self._newest) and newest.path != point.source.path:
+            return lambda: chain(own(), newest.read_recent().records_after(seq))
+        return own
+
+    def _has_other_runs(self, job: Job, after_seq: int) -> bool:
+        own = {path.stem for path in self._folder.ledgers()} | {each.run for each in self._folder.unsettled()}
+        return bool(runs_since(self._server, after_seq, Markers(self._server, job).prefixes) - own)
 
     def _find_in_logs(self, wanted: Wanted, scope: Scope) -> RecoveryPoint:
         """Find the point in the cluster's log, or else in one that an earlier run has saved."""
@@ -126,8 +130,21 @@ class Sources:
 
     def _may_be_flushed(self, after_seq: int, scope: Scope) -> bool:
         """Return whether the cluster may have had a flush that removed more than the keys of a cache."""
-        flushed, cache = (
-            flushed_since(self._server, after_seq),
-            CacheRules({} if scope.includes_cache else self._server.info),
-        )
+        flushed = flushed_since(self._server, after_seq)
+        cache = CacheRules({} if scope.includes_cache else self._server.info)
         return flushed is None or any(scope.db in (None, db) and not cache.covers_all(db) for db in flushed)
+
+
+def _next_day(archive: Archive, point: RecoveryPoint) -> Iterator[Record]:
+    """Yield the records that follow the point's history."""
+    seq = point.source.end.seq
+    with suppress(Refusal):  # The archive has a gap.
+        for record in archive.read_range(point.seq, SEQ_MAX).records_after(seq):
+            if record.time_ms > point.source.end_ms + RECENT_MS:
+                return
+            if record.first_seq > seq:
+                yield record
+
+
+def _records_in(path: Path) -> Iterator[Record]:
+    return (decode_at(raw, 0) for raw in read_frames(path))

@@ -17,9 +17,9 @@ from typing import NamedTuple
 from kvclient.migration.pieces import STRING
 from kvclient.migration.reading.server_source import for_each
 from kvclient.migration.servers.server import Server
-from kvnode.admin.recover.finding.point import RecoveryPoint
+from kvnode.admin.recover.finding.point import Later, RecoveryPoint
 from kvnode.admin.recover.finding.selection import Name
-from kvnode.admin.recover.lost.scanning import Later, Scanned, entries_after, entries_until, mistake_times
+from kvnode.admin.recover.lost.scanning import Scanned, entries_after, entries_until, mistake_times
 from kvnode.admin.recover.markers import STEM, is_marker
 from kvnode.admin.recover.values import StoredKey
 from kvnode.store.effects import Entry

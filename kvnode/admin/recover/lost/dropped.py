@@ -11,12 +11,12 @@ from pathlib import Path
 
 from kvclient.migration.pieces import HASH, LIST, STRING, ZSET
 from kvnode.admin.history.narrow import Keys
-from kvnode.admin.recover.finding.point import RecoveryPoint, undone_by
+from kvnode.admin.recover.finding.point import Later, RecoveryPoint, undone_by
 from kvnode.admin.recover.finding.removals import QUEUE_TYPES
 from kvnode.admin.recover.finding.selection import Name, Scope
 from kvnode.admin.recover.lost.list_replay import LIST_VERBS, ListReplay
 from kvnode.admin.recover.lost.named_keys import elements_in, endings_of
-from kvnode.admin.recover.lost.scanning import Later, entries_after, mistake_times
+from kvnode.admin.recover.lost.scanning import entries_after, mistake_times
 from kvnode.admin.recover.lost.undo import removed_elements
 from kvnode.admin.recover.markers import is_marker
 from kvnode.admin.recover.values import Rows, StoredKey, keys_in

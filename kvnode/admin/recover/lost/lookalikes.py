@@ -10,10 +10,10 @@ from collections import defaultdict
 from collections.abc import Container, Iterator
 from itertools import chain, takewhile
 
-from kvnode.admin.recover.finding.point import RecoveryPoint
+from kvnode.admin.recover.finding.point import Later, RecoveryPoint
 from kvnode.admin.recover.finding.removals import BULK, Effects, removed_by
 from kvnode.admin.recover.finding.selection import Name
-from kvnode.admin.recover.lost.scanning import Later, entries_after
+from kvnode.admin.recover.lost.scanning import entries_after
 from kvnode.store.verbs import key_of, removed_count
 
 ROUTINE_MS = 600_000

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from itertools import takewhile
 from typing import NamedTuple
 
@@ -14,9 +14,6 @@ from kvnode.store.verbs import effects_in
 
 SAME_MISTAKE_MS = 5000
 """A removal this close to the undone entries may be another part of the mistake, which the list shows separately."""
-
-Later = Callable[[], Iterable[Record]]
-"""Returns the records after a point, each time that it is called."""
 
 
 class Scanned(NamedTuple):

@@ -13,14 +13,14 @@ from typing import NamedTuple
 import msgpack
 
 from kvclient.migration.name_set import temporary_table
-from kvnode.admin.recover.finding.point import RecoveryPoint
+from kvnode.admin.recover.finding.point import Later, RecoveryPoint
 from kvnode.admin.recover.finding.removals import Effects, evicted_by, removed_by
 from kvnode.admin.recover.finding.selection import Name, Scope, Undone
 from kvnode.admin.recover.lost.bullmq import FIRST_ID, restarted_queues
 from kvnode.admin.recover.lost.earlier import Ledger, digests_in
 from kvnode.admin.recover.lost.list_replay import LIST_VERBS
 from kvnode.admin.recover.lost.named_keys import endings_of
-from kvnode.admin.recover.lost.scanning import Later, entries_after
+from kvnode.admin.recover.lost.scanning import entries_after
 from kvnode.admin.recover.markers import STEM, is_marker, run_of
 from kvnode.log.record import Record
 from kvnode.store.database import DATABASES

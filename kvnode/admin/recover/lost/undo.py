@@ -18,12 +18,11 @@ from kvclient.job_libraries import resembles
 from kvclient.migration.pieces import HASH, LIST, SET, STREAM, STRING, ZSET, id_order
 from kvnode.admin.history.history import ignore_progress
 from kvnode.admin.history.narrow import Keys
-from kvnode.admin.recover.finding.point import RecoveryPoint, undone_by
+from kvnode.admin.recover.finding.point import Later, RecoveryPoint, undone_by
 from kvnode.admin.recover.finding.selection import Name, Tally
 from kvnode.admin.recover.lost.earlier import digests_in
 from kvnode.admin.recover.lost.list_replay import LIST_VERBS, Item, ListReplay, Rank
 from kvnode.admin.recover.lost.loss import STREAM_HEADER, Loss, effects_from, elements_of
-from kvnode.admin.recover.lost.scanning import Later
 from kvnode.admin.recover.lost.timeline import Affected, Event, Timeline
 from kvnode.admin.recover.values import ENTRIES, GROUPS, StoredKey, group_of, keys_in
 from kvnode.log.checkpoint import key_entries, place_of

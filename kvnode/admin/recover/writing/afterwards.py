@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
-from kvnode.admin.recover.finding.point import RecoveryPoint
+from kvnode.admin.recover.finding.point import Later, RecoveryPoint
 from kvnode.admin.recover.finding.selection import Name, Scope
 from kvnode.admin.recover.folder import Job, Left
 from kvnode.admin.recover.lost.counters import logged_restarts
 from kvnode.admin.recover.lost.dropped import in_no_queue
-from kvnode.admin.recover.lost.scanning import Later, entries_after
+from kvnode.admin.recover.lost.scanning import entries_after
 from kvnode.admin.recover.lost.undo import QUEUES
 from kvnode.admin.recover.markers import is_marker, run_of
 from kvnode.admin.recover.values import StoredKey

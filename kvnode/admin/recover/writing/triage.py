@@ -9,13 +9,13 @@ from pathlib import Path
 from kvclient.migration.pieces import LIST, SET, ZSET
 from kvclient.migration.servers.server import Server
 from kvnode.admin.errors import Refusal
+from kvnode.admin.recover.finding.point import Later
 from kvnode.admin.recover.finding.selection import Name, Tally
 from kvnode.admin.recover.lost.bullmq import Queues, queue_among
 from kvnode.admin.recover.lost.counters import Restart, live_restarts, logged_restarts
 from kvnode.admin.recover.lost.dropped import in_no_queue
 from kvnode.admin.recover.lost.lookalikes import lookalikes
 from kvnode.admin.recover.lost.pauses import Pauses
-from kvnode.admin.recover.lost.scanning import Later
 from kvnode.admin.recover.lost.undo import Undo
 from kvnode.admin.recover.values import StoredKey, keys_in
 from kvnode.admin.recover.writing.celery import without_finished_tasks
