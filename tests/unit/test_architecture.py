@@ -244,3 +244,15 @@ def compiled_modules() -> set[str]:
     paths = {f"{package}/{name}" for package, names in table.items() for name in names.split()}
     assert all((ROOT / f"{path}.py").is_file() for path in paths)
     return {path.replace("/", ".") for path in paths}
+
+
+def test_docstrings_of_the_tools_do_not_open_with_a_caveat() -> None:
+    """A docstring starts with the purpose of its subject."""
+    found = [
+        f"{path.relative_to(ROOT)}:{node.body[0].lineno}"
+        for path in sorted((ROOT / "kvnode" / "admin").rglob("*.py"))
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+        if isinstance(node, (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef))
+        and (ast.get_docstring(node) or "").startswith(("Safety:", "Raises"))
+    ]
+    assert not found, "\n".join(found)
