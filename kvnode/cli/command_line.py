@@ -11,7 +11,9 @@ from kvnode.cli.node_addresses import parse_addresses
 
 
 def running_command(**changes: object) -> str:
-    """`changes` replaces arguments by their names, and None drops one. Safety: The password in a URL is left out."""
+    """Return the running command as shell text.
+
+    `changes` replaces arguments by their names, and None drops one. Safety: The password in a URL is left out."""
     context = click.get_current_context()
     given = context.params | changes
     if texts := given["nodes"]:

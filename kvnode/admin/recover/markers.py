@@ -69,11 +69,13 @@ class Markers:
         return {db: step_in(value) for db, value in values.items() if isinstance(value, bytes)}
 
     def names(self) -> dict[int, bytes]:
-        """Safety: This creates no marker. A new one in place of a deleted one would repeat the steps."""
+        """Return the name of the marker in each database.
+
+        Safety: This creates no marker. A new one in place of a deleted one would repeat the steps."""
         return {db: self._find(db) or self._names[-1] for db in self._job.databases}
 
     def create(self) -> None:
-        """Raises Rejected."""
+        """Create the markers, under the first name that the user may write. Raises Rejected."""
         for db in self._job.databases:
             for name in self._names:
                 reply = self._server.ask(db, b"SET", name, self.value(0), b"NX", b"EX", MARKER_S)

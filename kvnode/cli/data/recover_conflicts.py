@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 import sys
+from collections.abc import Iterator
 from contextlib import suppress
 
 import click
@@ -28,27 +29,15 @@ SOME = (
     "If a counter numbers jobs or records, send it and all keys that use its ids to a branch. To do so, add "
     "--to-branch PATTERN for each group of them, such as 'jobs:*'."
 )
-WIDER = (
-    "If the jobs need those keys, let them go to the same place: widen --match or --to-branch, or first undo the "
-    "deletion of the keys, which the command lists without a point."
-)
+BOTH = "If the jobs need that data, also undo the entries that have deleted it"
+WIDER = "A queue and its data must both be within any --match, and both or neither within --to-branch."
 CACHE = "If the jobs need those cache keys, write the cache too, whose other values may be outdated"
 ALL = "If you are unsure, send all keys to a branch, where a worker can run the old jobs"
 
 
 def choose(job: Job, conflicts: Conflicts, earlier: Choice) -> Choice:
     """Return the operator's choice, which the commands printed from now on carry. Raises Refusal or Failure."""
-    found = conflicts.restarts, conflicts.without_data, conflicts.lookalikes
-    conditions = ", and ".join(text for text, each in zip(HARMLESS, found, strict=True) if each)
-    advice = [f"If {conditions}, write anyway:\n  {_command(job, on_conflict='write')}"]
-    seqs = [seq for each in conflicts.lookalikes.values() for seq in each]
-    if 0 < len(seqs) <= ELEMENT_SPANS_MAX and (rest := undone_by(job.option).without(seqs)).spans:
-        advice.append(f"{LEAVE_OUT}:\n  {command_line(rest.option)}")
-    advice += [SOME] * bool(conflicts.restarts)
-    advice += [WIDER] * any(not each.is_cache for each in conflicts.without_data)
-    if any(each.is_cache for each in conflicts.without_data):
-        advice.append(f"{CACHE}:\n  {_command(job, include_cache=True)}")
-    advice.append(f"{ALL}:\n  {_command(job, on_conflict='branch')}")
+    advice = [*_advice(job, conflicts)]
     if not sys.stdin.isatty():
         raise Refusal("\n".join(["nothing was written, because the log cannot settle the conflicts above.", *advice]))
     echo("\n".join(["The log cannot settle the conflicts above.", *advice]), err=True)
@@ -63,6 +52,26 @@ def choose(job: Job, conflicts: Conflicts, earlier: Choice) -> Choice:
     given = click.get_current_context().params
     given["on_conflict"], given["to_branch"] = choice.on_conflict.value, tuple(map(os.fsdecode, choice.patterns))
     return choice
+
+
+def _advice(job: Job, conflicts: Conflicts) -> Iterator[str]:
+    undone, found = undone_by(job.option), (conflicts.restarts, conflicts.without_data, conflicts.lookalikes)
+    conditions = ", and ".join(text for text, each in zip(HARMLESS, found, strict=True) if each)
+    yield f"If {conditions}, write anyway:\n  {_command(job, on_conflict='write')}"
+    if conflicts.restarts:
+        yield SOME
+    seqs = {seq for each in conflicts.lookalikes.values() for seq in each}
+    if 0 < len(seqs) <= ELEMENT_SPANS_MAX and (rest := undone.without(seqs)).spans:
+        yield f"{LEAVE_OUT}:\n  {command_line(rest.option)}"
+    seqs = {seq for each in conflicts.without_data for seq in each.seqs}
+    if seqs and len((both := undone.including(seqs)).spans) <= ELEMENT_SPANS_MAX:
+        yield f"{BOTH}:\n  {command_line(both.option)}"
+    if lacks_data := any(not each.is_cache for each in conflicts.without_data):
+        yield WIDER
+    if any(each.is_cache for each in conflicts.without_data):
+        yield f"{CACHE}:\n  {_command(job, include_cache=True)}"
+    if conflicts.restarts or not lacks_data:  # A branch would lack that data too.
+        yield f"{ALL}:\n  {_command(job, on_conflict='branch')}"
 
 
 def _command(job: Job, **changes: object) -> str:

@@ -120,7 +120,9 @@ class Deletion:
 
     @property
     def undone(self) -> Undone:
-        """Safety: The entries in between may be workers' steps, and undoing those would repeat finished jobs."""
+        """The entries for its command.
+
+        Safety: The entries in between may be workers' steps, and undoing those would repeat finished jobs."""
         if self.is_exact:
             return Undone(tuple(self.spans), evicted=self.kind is Kind.EVICTED)
         return Undone(
@@ -252,7 +254,9 @@ class _Finder:
                     deletion.pushed += count * (deletion.example[0] == db)
 
     def _add_eviction(self, seq: int, name: Name) -> None:
-        """The data of a queue's jobs may have been evicted before or after it, and usually shares its first word."""
+        """Note an eviction, and list it if the key was a collection.
+
+        The data of a queue's jobs may have been evicted before or after it, and usually shares its first word."""
         self._evictions = range(self._evictions.start or seq, seq + 1)
         if self._scope.has(*name) and (elements := self._sketch.size(name)):
             stem = _STEM.match(name[1])

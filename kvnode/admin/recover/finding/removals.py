@@ -31,7 +31,7 @@ class Removal:
 
     @property
     def is_routine(self) -> bool:
-        """It removes little and also writes, as when a job finishes."""
+        """Whether it removes little and also writes, as when a job finishes."""
         lost = [count for name, count in self.elements.items() if not self.is_handover and name not in self.written]
         return bool(self.written) and not self.flushed and len(self.keys) + sum(lost) < BULK
 

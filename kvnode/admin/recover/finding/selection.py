@@ -84,6 +84,13 @@ class Undone:
         spans = ",".join(f"{span.start}-{span[-1]}" if len(span) > 1 else str(span.start) for span in self.spans)
         return " ".join(["--undo", spans, *[DELETIONS_ONLY] * self.deletions_only, *[EVICTED] * self.evicted])
 
+    def including(self, seqs: Iterable[int]) -> Undone:
+        spans: list[range] = []
+        for span in sorted([*self.spans, *(range(seq, seq + 1) for seq in seqs)], key=lambda span: span.start):
+            last = spans.pop() if spans and span.start <= spans[-1].stop else span
+            spans.append(range(last.start, max(last.stop, span.stop)))
+        return replace(self, spans=tuple(spans))
+
     def without(self, seqs: Iterable[int]) -> Undone:
         """Return the other entries. There may be none."""
         spans = [*self.spans]

@@ -6,7 +6,8 @@ A worker that takes an id while its key is missing drops the id. Recovering the 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Iterator
+from itertools import chain, takewhile
 from pathlib import Path
 
 from kvclient.migration.pieces import HASH, LIST, STRING, ZSET
@@ -21,9 +22,13 @@ from kvnode.admin.recover.lost.undo import removed_elements
 from kvnode.admin.recover.markers import is_marker
 from kvnode.admin.recover.values import Rows, StoredKey, keys_in
 from kvnode.log.checkpoint import key_entries
+from kvnode.log.record import Record
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.verbs import added_by, deletes_key, flushed_by, key_of, keys_of, removed_count, value_type
+
+LOOK_BACK = 10_000
+"""The entries before the point in which the purge of a queue is looked for."""
 
 
 def in_no_queue(
@@ -66,35 +71,43 @@ def _ids_of(row: StoredKey) -> list[bytes]:
     return [*endings_of(row.name), *elements_in(row)]
 
 
-def _shortened(point: RecoveryPoint, later: Later, after_seq: int) -> set[Name]:
-    """Return the lists and sorted sets that have lost elements, and the other keys that the mistake has deleted."""
-    undone, times = undone_by(point.option), mistake_times(point)
-    return {
-        (db, key_of(effect))
-        for seq, time_ms, effects in entries_after(max(point.seq, after_seq), later())
-        for db, effect in effects
-        if (value_type(effect) in QUEUE_TYPES and removed_count(effect))
-        or effect[0] == "EMPTY"
-        or (effect[0] == "DEL" and time_ms in times and seq not in undone)
-    }
+def _shortened(point: RecoveryPoint, later: Later, after_seq: int) -> dict[Name, int]:
+    """Return the queues that may have lost ids, each with the first seq at which it did.
+
+    Before the point, only a purge counts, because a job that a worker took then still had its data."""
+    undone, times, found = undone_by(point.option), mistake_times(point), dict[Name, int]()
+    start = after_seq or max(point.source.begin.seq, point.seq - LOOK_BACK)
+    for seq, time_ms, effects in entries_after(start, _records_after(point, start, later)):
+        for db, effect in effects:
+            is_purge = effect[0] in ("DEL", "EMPTY") and time_ms in times and seq not in undone
+            is_taken = effect[0] == "EMPTY" or (value_type(effect) in QUEUE_TYPES and removed_count(effect))
+            if is_purge or (is_taken and seq > point.seq):
+                found.setdefault((db, key_of(effect)), seq)
+    return found
+
+
+def _records_after(point: RecoveryPoint, seq: int, later: Later) -> Iterator[Record]:
+    earlier = point.source.records_after(seq) if seq < point.seq else iter(())
+    return chain(takewhile(lambda record: record.last_seq <= point.seq, earlier), later())
 
 
 def _departures(
     point: RecoveryPoint,
     is_elsewhere: Callable[[Name], bool],
     later: Later,
-    names: set[Name],
+    shortened: dict[Name, int],
     ids: set[int],
     place: Path,
 ) -> dict[Name, dict[bytes, int]]:
     """Return the queues that each of `ids` has left for good, each with the seq of that removal."""
-    queues, undone = _Queues(), undone_by(point.option)
-    for row in keys_in(key_entries(point.source.state_at(point.seq, Keys(names=names), place=place).entries())):
+    queues, undone, names = _Queues(), undone_by(point.option), set(shortened)
+    start = min(point.seq, min(shortened.values()) - 1)
+    for row in keys_in(key_entries(point.source.state_at(start, Keys(names=names), place=place).entries())):
         for effect in row.effects if row[:2] in names else ():
             queues.apply(row.db, effect)
     left: defaultdict[Name, dict[bytes, int]] = defaultdict(dict)
     others: set[tuple[int, bytes, bytes]] = set()  # An equal id that is pushed after the mistake is another job's.
-    for seq, _, effects in entries_after(point.seq, later()):
+    for seq, _, effects in entries_after(start, _records_after(point, start, later)):
         for db, effect in effects:
             if effect[0] == "RENAME" or flushed_by(db, effect):  # What these keys hold from now on is not known.
                 flushed = flushed_by(db, effect)
@@ -102,6 +115,7 @@ def _departures(
             elif keys_of(effect) and (db, key := key_of(effect)) in names:
                 is_capped = any(added_by(each) and key_of(each) == key for _, each in effects)
                 counts = not is_capped and not (seq in undone and is_elsewhere((db, key)))
+                counts &= seq > point.seq or deletes_key(effect)
                 for id in queues.apply(db, effect):
                     if counts and hash((db, id)) in ids and (db, key, id) not in others:
                         left[db, id][key] = seq

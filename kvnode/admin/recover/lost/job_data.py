@@ -19,7 +19,7 @@ class MissingData:
         self._fields: set[int] = set()
 
     def add(self, row: StoredKey, *, is_refused: bool) -> None:
-        """A key that was not refused exists again, and may lack only some fields."""
+        """Add a key that was left out. Unless it was refused, it exists again, and may lack only some fields."""
         if is_refused and row.type in (STRING, HASH):
             self._endings.update(map(hash, endings_of(row.name)))
         if row.type == HASH and (is_refused or not row.merges):

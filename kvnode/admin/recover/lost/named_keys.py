@@ -70,22 +70,29 @@ class NamedKeys:
         self._found: defaultdict[int, dict[bytes, set[Named]]] = defaultdict(dict)
         """By database and id."""
         self.expires_ms: dict[tuple[int, bytes], int] = {}
+        self.removals: dict[tuple[int, bytes], list[int]] = {}
+        """By key, the entries near the mistake that have deleted it or some fields, and are not undone."""
         if any(self._ids.values()):
             self._scan(point)
 
     def _scan(self, point: RecoveryPoint) -> None:
-        since_ms, undone = mistake_times(point).start, undone_by(point.option)
-        for seq, time_ms, effects in entries_until(point, point.last_seq):
+        times, undone = mistake_times(point), undone_by(point.option)
+        for seq, time_ms, effects in entries_until(point, point.source.end.seq):
+            if seq > point.last_seq and not (point.undone and time_ms in times):
+                break
             # A worker deletes the lock of each finished job, which must not be taken for missing data.
-            is_intended = seq not in undone and (time_ms < since_ms or removed_by(effects).is_routine)
+            is_intended = seq not in undone and (time_ms < times.start or removed_by(effects).is_routine)
             for db, effect in effects:
-                if not keys_of(effect):
-                    for each in flushed_by(db, effect) if is_intended else ():
-                        self._found.pop(each, None)
-                elif self._ids.get(db):
+                if seq <= point.last_seq:
                     self._apply(db, effect, is_intended=is_intended)
+                if effect[0] in ("DEL", "HDEL") and not (is_intended or seq in undone):
+                    self.removals.setdefault((db, key_of(effect)), []).append(seq)
 
     def _apply(self, db: int, effect: Entry, *, is_intended: bool) -> None:
+        for each in flushed_by(db, effect) if is_intended else ():
+            self._found.pop(each, None)
+        if not (self._ids.get(db) and keys_of(effect)):
+            return
         verb, key, found = effect[0], key_of(effect), self._found[db]
         if verb in ("SET", "HSET"):
             for id, named in self._names(db, key, added_by(effect)):

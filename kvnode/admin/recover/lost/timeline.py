@@ -220,7 +220,9 @@ class Timeline:
                 yield name, Event(seq, tuple(own), undoes_deletion, undoes_elements, only_ids, option, digests)
 
     def _option_in(self, marker: Entry) -> str | None:
-        """A marker of release 0.5.0 has no option. The seqs of another cluster's source mean nothing in this one."""
+        """Return the option in a marker, as in Event.
+
+        A marker of release 0.5.0 has no option. The seqs of another cluster's source mean nothing in this one."""
         if not marker[2][:1].isdigit():
             return ""
         identity, _, option = str(marker[2], errors="replace").partition(" ")[2].partition(" ")

@@ -29,6 +29,8 @@ class WithoutData(NamedTuple):
     missing: int
     example: bytes
     is_cache: bool
+    seqs: set[int]
+    """The other entries that have removed those."""
 
 
 @dataclass(slots=True)
@@ -79,7 +81,8 @@ class DataCheck:
         for name, missing in found.items():
             if missing:
                 is_cache = (name[0], missing[0].key) in cached and not self._for_branch.has(name[0], missing[0].key)
-                conflicts.without_data.append(WithoutData(name, len(missing), missing[0].key, is_cache))
+                seqs = {seq for each in missing for seq in named.removals.get((name[0], each.key), ())}
+                conflicts.without_data.append(WithoutData(name, len(missing), missing[0].key, is_cache, seqs))
 
     def _not_in_cluster(self, db: int, keys: list[Named], lost: set[Name]) -> list[Named]:
         """Return those that go to a branch, or are neither written nor live."""

@@ -120,7 +120,9 @@ class StreamMerge:
             start = b"(" + page[-1][0]
 
     def last_command(self, marker: bytes, progress: bytes) -> Command:
-        """Safety: The script sets the marker itself, so that a refusal whose reply is lost is not taken for success."""
+        """Return the script that completes the merge.
+
+        Safety: The script sets the marker itself, so that a refusal whose reply is lost is not taken for success."""
         keys = temporary_name(self._old.name), self._old.name, marker
         about = progress, MARKER_S, self._old.expires_ms, self._copied_id, self._copied
         return b"EVAL", _SCRIPT, len(keys), *keys, *about, *self._first_unread

@@ -105,7 +105,9 @@ class Writer:
         self._bytes_max = min(PIECE_BYTES, int(limit[1])) if isinstance(limit, list) else PIECE_BYTES
 
     def write(self, batches: Iterable[list[StoredKey]], report: Callable[[int], None]) -> None:
-        """A second thread prepares the next batch. `report` gets the sizes. Raises the errors of `explained`."""
+        """Write the batches of a plan.
+
+        A second thread prepares the next batch. `report` gets the sizes. Raises the errors of `explained`."""
         writes, done = self._prepared(batches), 0
         with ThreadPoolExecutor(1) as pool:
             ahead = pool.submit(lambda: next(writes, None))
@@ -128,7 +130,9 @@ class Writer:
             done, previous = done + len(batch), batch[-1][:2]
 
     def _as_msetnx(self, batch: list[StoredKey], done: int) -> bytes | None:
-        """MSETNX is much faster than a command for each key. It also creates the next marker, unless a key exists."""
+        """Return one command for a batch of plain strings, or None for any other batch.
+
+        MSETNX is much faster than a command for each key. It also creates the next marker, unless a key exists."""
         strings = [value for row in batch if (value := row.plain_string) is not None]
         if self._replace or len(strings) < len(batch):
             return None

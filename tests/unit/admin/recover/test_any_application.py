@@ -126,19 +126,26 @@ class Operator:
         self._done_again += advised
 
     def _choose(self, command, output, advised):
-        app, (write, *others, all_keys) = self.app, advised
+        app, offers = self.app, dict(zip(re.findall("^(If .*):$", output, re.MULTILINE), advised, strict=True))
+        write, leave_out, both, all_keys = (
+            [each for text, each in offers.items() if words in text]
+            for words in ("write anyway", "leave them out", "also undo", "all keys")
+        )
         if any(f"    {quoted(app.counter_key(kind).encode())}" in output for kind in ("job", "user")):
             starts = *map(app.key, ("job", "user", "payloads", "numbers", "todo", "later", "doing")), "highest_"
-            patterns = [f"--to-branch={start}*" for start in starts]
             is_tried = any(word.startswith("--to-branch") for word in command)
-            return [all_keys if is_tried or self.random.random() < 0.5 else [*command, *patterns]]
-        if "leave them out" in output and self._keeps_mistake(others[0]):
-            return [others[0]]
+            if is_tried or self.random.random() < 0.5:
+                return all_keys
+            return [[*command, *(f"--to-branch={start}*" for start in starts)]]
+        if leave_out and self._keeps_mistake(leave_out[0]):
+            return leave_out
+        if both and "--match" not in command:
+            return both
         if "name data" in output and self._pending and (option := _undone(command).option) not in self._postponed:
             self._postponed.add(option)
             self._pending.append(command)
             return []
-        return [self.random.choice([write, write, all_keys])]
+        return self.random.choice([write, write, all_keys or write])
 
     def _keeps_mistake(self, command):
         return all(seq in _undone(command) for seq in self.mistake.seqs if seq in self.undone[-1])

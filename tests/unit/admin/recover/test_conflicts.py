@@ -240,6 +240,20 @@ def test_a_queue_is_not_parted_from_its_data(client, split):
     assert 'name missing keys: "{shop}:queue"' in recover(*WRITING, *split, code=1)
 
 
+@pytest.mark.parametrize("starts_with_data", [False, True])
+def test_a_purge_in_two_entries_is_undone_as_a_whole(client, starts_with_data):
+    add_jobs(client, IDS)
+    client.delete("{shop}:queue")
+    client.delete(*client.keys())
+    for_queue, for_data = commands_in(recover())
+    if starts_with_data:
+        assert "the ids of 30 keys have left a list" in recover(*for_data, "--yes", code=1)
+    else:
+        _, for_queue = commands_in(recover(*for_queue, code=2))
+    recover(*for_queue, "--yes")
+    assert client.dbsize() == 31
+
+
 def test_a_few_equal_numbers_are_no_conflict(client):
     client.rpush("scores", *IDS)
     client.set("page:1", "text")
