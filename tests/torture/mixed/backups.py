@@ -27,7 +27,6 @@ from tests.torture.mixed.connection import Connection
 
 DATABASE = 2
 KEYS = 200
-ELEMENTS = [b"%03d" % number for number in range(200)]
 USE_BRANCH = f"""
 import os, sys, redis
 client = redis.Redis.from_url(os.environ["REDIS_URL"], single_connection_client=True)
@@ -41,6 +40,11 @@ client.flushall()
 
 def _collections(prefix: str) -> list[str]:
     return [f"{prefix}:{kind}" for kind in ("list", "hash", "set", "zset")]
+
+
+def _elements(prefix: str) -> list[bytes]:
+    """With shared elements, one group's list would seem to name the lost fields of another, which is a conflict."""
+    return [f"{prefix}-{number:03}".encode() for number in range(200)]
 
 
 class Backups:
@@ -148,15 +152,15 @@ class Backups:
         values[f"{prefix}:0"] = b"new"
         self._ask(["DEL", *values], ["SET", f"{prefix}:0", "new"])
         source = random.choice(([], [self._location]))
-        arguments = [*source, f"--until-seq={seq}", f"--match={prefix}:*", "--yes", *self._connection_options()]
         is_over = Event()
-        undo = [*source, "--yes", *self._connection_options()]
-        trimmed, recreated = f"{prefix}-trimmed", f"{prefix}-recreated"
+        undo = [*source, "--yes", "--on-conflict=ask", *self._connection_options()]
+        trimmed, recreated, emptied = (f"{prefix}-{how}" for how in ("trimmed", "recreated", "emptied"))
         branch = [f"--until-seq={seq}", "--", sys.executable, "-c", USE_BRANCH, prefix]
         commands = [
-            ("recover", arguments),
-            ("recover", [*undo, *self._remove_elements(trimmed, is_whole=False)]),
-            ("recover", [*undo, *self._remove_elements(recreated, is_whole=True), "--merge"]),
+            ("recover", [*undo, f"--until-seq={seq}", f"--match={prefix}:*"]),
+            ("recover", [*undo, *self._remove_elements(trimmed, "trim")]),
+            ("recover", [*undo, *self._remove_elements(recreated, "delete"), "--merge"]),
+            ("recover", [*undo, *self._remove_elements(emptied, "empty"), "--merge"]),
             ("branch", [*self._connection_options(), *branch]),
             ("branch", [self._location, *branch]),
         ]
@@ -172,36 +176,46 @@ class Backups:
         for task in tasks:
             task.result()
         self._require(self._ask(["MGET", *values]) == [[*values.values()]], "recover", "has left wrong values")
-        self._check_elements(trimmed)
-        self._check_elements(recreated)
-        self._counts["recoveries"] += 3
+        for each in trimmed, recreated, emptied:
+            self._check_elements(each)
+        self._counts["recoveries"] += 4
         self._counts["branches"] += 2
 
-    def _remove_elements(self, prefix: str, *, is_whole: bool) -> list[str]:
+    def _remove_elements(self, prefix: str, how: str) -> list[str]:
         """Remove half or all of four collections, and write to each again. Return the options that undo the removal."""
         keys = list_key, hash_key, set_key, sorted_key = _collections(prefix)
-        half = ELEMENTS[: len(ELEMENTS) // 2]
-        trims = [
-            ["LTRIM", list_key, len(half), -1],
-            ["HDEL", hash_key, *half],
-            ["SREM", set_key, *half],
-            ["ZREM", sorted_key, *half],
-        ]
+        elements = _elements(prefix)
+        half = elements[: len(elements) // 2]
+        removals = {
+            "trim": [
+                ["LTRIM", list_key, len(half), -1],
+                ["HDEL", hash_key, *half],
+                ["SREM", set_key, *half],
+                ["ZREM", sorted_key, *half],
+            ],
+            "delete": [["DEL", *keys]],
+            "empty": [
+                ["LTRIM", list_key, 1, 0],
+                ["HDEL", hash_key, *elements],
+                ["SREM", set_key, *elements],
+                ["ZREMRANGEBYSCORE", sorted_key, "-inf", "+inf"],
+            ],
+        }
         replies = self._ask(
             ["DEL", *keys],
-            ["RPUSH", list_key, *ELEMENTS],
-            ["HSET", hash_key, *(word for each in ELEMENTS for word in (each, "old"))],
-            ["SADD", set_key, *ELEMENTS],
-            ["ZADD", sorted_key, *(word for each in ELEMENTS for word in (1, each))],
+            ["RPUSH", list_key, *elements],
+            ["HSET", hash_key, *(word for each in elements for word in (each, "old"))],
+            ["SADD", set_key, *elements],
+            ["ZADD", sorted_key, *(word for each in elements for word in (1, each))],
             ["DBSIZE"],
             ["INFO", "raft"],
-            *([["DEL", *keys]] if is_whole else trims),
+            *removals[how],
             ["DBSIZE"],
             ["INFO", "raft"],
             ["RPUSH", list_key, "new"],
-            ["HSET", hash_key, ELEMENTS[0], "new"],
+            ["HSET", hash_key, elements[0], "new"],
             ["SADD", set_key, "new"],
-            ["ZADD", sorted_key, 2, ELEMENTS[0]],
+            ["ZADD", sorted_key, 2, elements[0]],
         )
         before, after = (parse_info(info.decode())["applied_seq"] for info in (replies[6], replies[-5]))
         return [f"--undo={before + 1}-{after}", f"--match={prefix}:*"]
@@ -209,11 +223,11 @@ class Backups:
     def _check_elements(self, prefix: str) -> None:
         """Check that each removed element has returned once, and that the later writes have stayed."""
         list_key, hash_key, set_key, sorted_key = _collections(prefix)
-        first, *others = ELEMENTS
+        elements = first, *others = _elements(prefix)
         for command, expected in (
-            (["LRANGE", list_key, 0, -1], [*ELEMENTS, b"new"]),
-            (["HMGET", hash_key, *ELEMENTS], [b"new", *[b"old"] * len(others)]),
-            (["SMISMEMBER", set_key, *ELEMENTS, "new"], [1] * (len(ELEMENTS) + 1)),
+            (["LRANGE", list_key, 0, -1], [*elements, b"new"]),
+            (["HMGET", hash_key, *elements], [b"new", *[b"old"] * len(others)]),
+            (["SMISMEMBER", set_key, *elements, "new"], [1] * (len(elements) + 1)),
             (["ZRANGE", sorted_key, 0, -1], [*others, first]),
         ):
             [found] = self._ask(command)

@@ -24,7 +24,7 @@ def test_short_mixed_run_has_no_violations(tmp_path: Path, library: Path) -> Non
     print(totals)
     assert totals.violations == []
     assert totals.rounds == totals.exits["outdated disk"] == 1
-    assert (totals.application["recoveries"], totals.application["restores"]) == (3, 1)
+    assert (totals.application["recoveries"], totals.application["restores"]) == (4, 1)
 
 
 @pytest.fixture
