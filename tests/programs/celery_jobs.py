@@ -6,13 +6,13 @@ import json
 import os
 
 from celery import Celery
-from job_driver import NODES, ROLE, produce, report, run
+from job_driver import NODES, PREFIX, ROLE, produce, report, run
 
 if "CLIENT_CONFIG" in os.environ:
     app = Celery("jobs")
     app.config_from_object("celeryconfig")
 elif len(NODES) == 1:
-    URL = "redis://{}:{}/1".format(*NODES[0])
+    URL = os.environ.get("SERVER_URL") or "redis://{}:{}/1".format(*NODES[0])
     app = Celery("jobs", broker=URL, backend=URL)
     if timeout_s := os.environ.get("VISIBILITY_TIMEOUT"):
         app.conf.broker_transport_options = {"visibility_timeout": int(timeout_s)}
@@ -26,6 +26,9 @@ else:
         task_acks_late=True,
     )
 app.conf.broker_transport_options |= json.loads(os.environ.get("TRANSPORT_OPTIONS", "{}"))
+if PREFIX:
+    app.conf.broker_transport_options |= {"global_keyprefix": PREFIX}
+    app.conf.result_backend_transport_options = {"global_keyprefix": PREFIX}
 if RESULT_TTL := os.environ.get("RESULT_TTL"):
     app.conf.result_expires = int(RESULT_TTL)
 

@@ -5,8 +5,9 @@ as Sentinels. In the role `work`, it prints `ran N` whenever it runs job N. In t
 from standard input and prints `sent N` for each. After a failed attempt it prints `error <text>` and tries again. At
 the end of its input, a program in WITH_RESULTS prints `result N` for each job whose stored result is correct.
 
-The programs for Celery, RQ, Sidekiq and BullMQ also accept a delay in seconds after a job's number, and empty their
-queue in the role `purge`. Their jobs take half a second while the file named by SLOW_WHILE_EXISTS exists.
+The programs of test_recovery_drill.py also accept a delay in seconds after a job's number, and empty their queue in the
+role `purge`. Their jobs take half a second while the file named by SLOW_WHILE_EXISTS exists. SERVER_URL replaces the
+nodes, and KEY_PREFIX changes the names of their keys (RQ has its own variable).
 """
 
 from __future__ import annotations

@@ -13,7 +13,8 @@ from redis import Redis, Sentinel
 
 ROLE, NODES = sys.argv[1], json.loads(sys.argv[2])
 LOGIN = f"{user}:secret@" if (user := os.environ.get("WORKER_USER")) else ""
-URL = "redis://{}{}:{}".format(LOGIN, *NODES[0]) if NODES else ""
+URL = os.environ.get("SERVER_URL") or ("redis://{}{}:{}".format(LOGIN, *NODES[0]) if NODES else "")
+PREFIX = os.environ.get("KEY_PREFIX", "")
 
 
 def connect(**options: object) -> Redis:

@@ -20,14 +20,20 @@ from tests.support.cluster.proxy import READ_BYTES, Proxy
 
 COMMAND = re.compile(r"^ +(kvnode .*)$", re.MULTILINE)
 LISTED = re.compile(r"^(\d{4}-\S+Z) +(.*)\n +(kvnode .*)$", re.MULTILINE)
+RESTARTED = re.compile(r"^ +(\".*) was -?\d+, and then -?\d+$", re.MULTILINE)
+CHOICE = re.compile(r"^If .*, (write anyway|write the cache too|send all keys to a branch).*:\n +(.*)$", re.MULTILINE)
 COMMITTED = re.compile(rb"\+QUEUED\r\n\*[1-9]")
 FAULTS_MAX = 16
-STEPS_MAX = 4
-"""The most commands for one listed entry: a preview and its confirmation, and both again with --merge."""
+STEPS_MAX = 6
+"""The most commands for one listed entry: a conflict, a preview and its confirmation, and all again with --merge."""
 CLOCK_ERROR_S = 0.05
 
 Fault = Callable[[subprocess.Popen], None]
 """It gets the process of `kvnode recover`."""
+
+
+class Unfinished(Exception):
+    """`kvnode recover` has failed with this output."""
 
 
 class CommitTrap(Proxy):
@@ -58,16 +64,20 @@ class CommitTrap(Proxy):
 class Operator:
     """Knows when the mistake happened and what it hit, but no seq. Every command and its output is printed.
 
+    The operator also knows which counters of the application are only statistics: those that match `statistics`.
     A `fault` strikes after each of the recovery's first transactions, before the tool learns that it has committed."""
 
-    def __init__(self, cluster: Cluster, directory: Path, fault: Fault | None = None) -> None:
-        self._directory, self._fault = directory, fault
+    def __init__(self, cluster: Cluster, directory: Path, statistics: str, fault: Fault | None = None) -> None:
+        self._directory, self._statistics, self._fault = directory, statistics, fault
         self._trap = CommitTrap(cluster, FAULTS_MAX if fault else 0)
+        self.command = f"kvnode recover --node {self._trap.address}"
         self._processes: list[subprocess.Popen] = []
         self._began_s = self._ended_s = 0.0
         self._branches: dict[str, str] = {}
         self.branch_urls = self._branches.values()
         self.faults = 0
+        self.choices: set[str] = set()
+        """How the operator has settled conflicts, in the words of CHOICE."""
         self.merges_at_once = False
         """A preview prints the command with --merge, and then the one with --yes. This chooses the first."""
 
@@ -85,7 +95,7 @@ class Operator:
 
     def undo(self, description: str) -> None:
         """Undo each listed entry from the time of the mistake whose text matches the pattern `description`."""
-        code, output = self._run(f"kvnode recover --node {self._trap.address}")
+        code, output = self._run(self.command)
         assert code == 0
         commands = [
             command
@@ -95,23 +105,50 @@ class Operator:
             and "the application's own work" not in text
         ]
         assert commands, "the list lacks the mistake"
-        for command in commands:
-            self._follow(command)
+        self._follow_all(commands)
 
-    def _follow(self, command: str) -> None:
+    def _follow_all(self, commands: list[str]) -> None:
+        for at, command in enumerate(commands, 1):
+            if not self.follow(command, has_others=at < len(commands)):
+                self._follow_all(commands[at:])
+                self.follow(command)
+                return
+
+    def follow(self, command: str, *, has_others: bool = False) -> bool:
+        """Run a command and those that it advises. Return False if it advises undoing one of the others first.
+
+        Raises Unfinished if more than a branch remains to do."""
         for _ in range(STEPS_MAX):
             code, output = self._run(command)
+            if has_others and "first undo the deletion of the keys" in output:
+                return False
             printed = COMMAND.findall(output)
             advised = [each for each in printed if each.startswith("kvnode recover ")]
             if not advised:
                 break
-            command = advised[0 if self.merges_at_once else -1]
+            if choices := dict(CHOICE.findall(output)):
+                assert code == 2
+                self.choices.add(choice := self._choose(output))
+                command = choices[choice]
+            else:
+                command = advised[0 if self.merges_at_once else -1]
         else:
             raise AssertionError("the advice does not end")
         branches = [each for each in printed if each.startswith("kvnode branch ")]
+        if code == 1 and not branches:
+            raise Unfinished(output)
         assert code == (1 if branches else 0)
         for each in set(branches) - set(self._branches):
             self._branches[each] = self._serve_branch(each)
+        return True
+
+    def _choose(self, output: str) -> str:
+        if "write the cache too" in output:
+            return "write the cache too"
+        counters = RESTARTED.findall(output)
+        are_statistics = counters and self._statistics and all(re.search(self._statistics, each) for each in counters)
+        is_all_shown = f"Conflict: {len(counters)} counter" in output and output.count("Conflict: ") == 1
+        return "write anyway" if are_statistics and is_all_shown else "send all keys to a branch"
 
     def _start(self, command: str) -> tuple[subprocess.Popen, Path]:
         print(f"$ {command}")

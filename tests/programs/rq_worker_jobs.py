@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from datetime import timedelta
 
-from job_driver import NODES, ROLE, connect, produce
+from job_driver import ROLE, URL, connect, produce
 from rq import Queue, Retry, Worker
 from rq.cli import main
 
@@ -29,7 +29,10 @@ def send(number: int, delay_s: int = 0) -> None:
 if ROLE == "produce":
     produce(send)
 elif ROLE == "purge":
-    main(["empty", "--url=redis://{}:{}".format(*NODES[0]), queue.name])
+    main(["empty", f"--url={URL}", queue.name])
+elif ROLE == "delete":
+    for job in queue.jobs:
+        job.delete()
 elif IS_GENERATED:
     main(
         ["worker", "--config=rq_config", "--with-scheduler", "--maintenance-interval=10", "--worker-ttl=45", "--quiet"]

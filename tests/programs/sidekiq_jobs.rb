@@ -9,6 +9,7 @@ else
   # The sidekiq command loads this file again, without the arguments.
   nodes = JSON.parse(ENV["NODES"] ||= ARGV[1]).map { |host, port| { host: host, port: port } }
   redis = nodes.size == 1 ? nodes[0] : { url: "redis://mymaster", sentinels: nodes, role: :master }
+  redis = { url: ENV["SERVER_URL"] } if ENV["SERVER_URL"]
   redis[:namespace] = ENV["KEY_PREFIX"] if ENV["KEY_PREFIX"]
   Sidekiq.configure_client { |config| config.redis = redis }
   Sidekiq.configure_server { |config| config.redis = redis }

@@ -7,6 +7,7 @@ operator's commands and their output.
 from __future__ import annotations
 
 import json
+import pickle
 import re
 import signal
 import subprocess
@@ -23,11 +24,14 @@ from threading import Event
 import pytest
 from redis import Redis
 
+from kvnode.admin.recover.finding.deletions import LISTED_MAX
 from tests.programs.job_application import PROGRAMS, RECOVERY_S, Application, kill_leader
 from tests.programs.launching import SERVER, leader_other_than
-from tests.programs.recovering import Operator
+from tests.programs.recovering import Operator, Unfinished
+from tests.support.cli.running import output_of
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import Cluster, eventually
+from tests.support.cluster.migration import nodes
 from tests.support.forms import size
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")]
@@ -49,41 +53,69 @@ class Library:
     """The slowed worker needs at least 20 s for this many jobs. BullMQ obliterates 1,000 at a time."""
     in_flight_max: int = 0
     """How many jobs a worker can have taken that the library still stores. Sidekiq stores none."""
+    statistics: str = ""
+    """The pattern of the counters that the library's users know to be statistics."""
 
 
 LIBRARIES = {
-    "celery": Library(PROGRAMS["celery"], r'"celery"', 100, in_flight_max=8),
-    "rq": Library(PROGRAMS["rq"], r'"rq:(job:|queue:default")', 40, in_flight_max=1),
-    "sidekiq": Library(PROGRAMS["sidekiq"], r'"(queue:default|schedule)"', 200),
-    "bullmq": Library(PROGRAMS["bullmq"], r'"bull:jobs:', 1500, in_flight_max=10),
+    "celery": Library(PROGRAMS["celery"], r'celery"', 100, in_flight_max=8),
+    "rq": Library(PROGRAMS["rq"], r':(job:|queue:default")', 40, in_flight_max=1),
+    "sidekiq": Library(PROGRAMS["sidekiq"], r'(queue:default|schedule)"', 200, statistics="stat:(processed|failed)"),
+    "bullmq": Library(PROGRAMS["bullmq"], ":jobs:", 1500, in_flight_max=10),
+    "huey": Library(PROGRAMS["huey"], r'"huey\.', 100),
+    "bull": Library(PROGRAMS["bullmq"], ":jobs:", 500, in_flight_max=10),
+    "arq": Library("arq_queue.py", ':queue"', 100, in_flight_max=2),
+    "dramatiq": Library("dramatiq_queue.py", ":default", 100, in_flight_max=6),
     "django": Library("django_sessions.py", "FLUSHDB", 300),
 }
+QUEUES = [name for name in LIBRARIES if name != "django"]
+SHOP = "{shop}"
 EVERY_DRILL = [
-    *product(("celery", "rq", "sidekiq", "bullmq"), ("flushall", "purge"), FAULTS),
-    ("bullmq", "obliterate", "no fault"),  # This recovery writes nothing to the cluster, so no fault could strike.
+    *product(QUEUES, ("", SHOP), ("flushall", "purge"), FAULTS),
+    # These recoveries write nothing to the cluster, so no fault could strike.
+    *product(("bullmq", "bull"), ("", SHOP), ["obliterate"], ["no fault"]),
 ]
 SOME_DRILLS = [
-    ("celery", "purge", "SIGTERM"),
-    ("rq", "flushall", "SIGKILL"),
-    ("sidekiq", "purge", "leader kill"),
-    ("bullmq", "obliterate", "no fault"),
+    ("celery", SHOP, "purge", "SIGTERM"),
+    ("rq", SHOP, "flushall", "SIGKILL"),
+    ("sidekiq", SHOP, "flushall", "leader kill"),
+    ("bullmq", SHOP, "obliterate", "no fault"),
+    ("huey", SHOP, "purge", "leader kill"),
+    ("bull", "", "flushall", "no fault"),
+    ("arq", "", "flushall", "SIGTERM"),
+    ("dramatiq", "", "purge", "no fault"),
 ]
 SOME_SESSION_DRILLS = [("purge", "leader kill")]
+SOME_COLLISIONS = [("bullmq", 5, 2), ("bull", 5, 0)]
 
 
 class Drill(ExitStack):
     """An application without a worker yet, and its operator. No fault kills the application's node."""
 
-    def __init__(self, cluster: Cluster, directory: Path, library: str, fault: str = "no fault") -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        directory: Path,
+        library: str,
+        fault: str = "no fault",
+        prefix: str = "",
+        db: int = 0,
+    ) -> None:
         super().__init__()
         self._cluster, self._node, self._fault = cluster, cluster.followers()[0], fault
         self.library = LIBRARIES[library]
         self.client = cluster.client(self._node)
         self.slow_file = directory / "slow"
-        variables = {"SLOW_WHILE_EXISTS": str(self.slow_file), "WITH_SCHEDULER": "1"}
+        self._url = "redis://{}:{}".format(*cluster.address(self._node)) + (f"/{db}" if db else "")
+        variables = {"LIBRARY": library, "SLOW_WHILE_EXISTS": str(self.slow_file), "WITH_SCHEDULER": "1"}
+        variables |= {"KEY_PREFIX": prefix, "RQ_KEY_PREFIX": prefix} if prefix else {}
+        variables |= {"SERVER_URL": self._url} if db else {}
+        self._name = library
         self.application = Application(self.library.program, [cluster.address(self._node)], directory, variables, 0)
         self.enter_context(closing(self.application))
-        self.operator = Operator(cluster, directory, None if fault == "no fault" else self._strike)
+        self.operator = Operator(
+            cluster, directory, self.library.statistics, None if fault == "no fault" else self._strike
+        )
         self.enter_context(closing(self.operator))
         self.operator.merges_at_once = fault == "SIGTERM"  # The two signals cover the two ways to a merge.
 
@@ -101,6 +133,9 @@ class Drill(ExitStack):
         jobs = set(self.application.submit(count, delay_s))
         eventually(lambda: jobs.issubset(self.numbers("produce", "sent")), "the jobs are enqueued", RECOVERY_S)
         return jobs
+
+    def wait_for(self, jobs: set[int]) -> None:
+        eventually(lambda: jobs <= self.application.jobs_run(), "the jobs run", RECOVERY_S)
 
     @contextmanager
     def traffic(self, delays_s: tuple[int, ...]) -> Iterator[None]:
@@ -136,7 +171,7 @@ class Drill(ExitStack):
         assert self.operator.faults or self._fault == "no fault"
         assert self.client.mget("untouched", "rewritten") == [b"old", b"new"]
         for url in self.operator.branch_urls:
-            self.application.add_worker(BRANCH_URL=url)
+            self.application.add_worker(SERVER_URL=url)
 
     def finish_jobs(self) -> Counter[int]:
         """Check that every job runs. Return the number of runs of each, including those that a timeout would cause."""
@@ -146,21 +181,30 @@ class Drill(ExitStack):
         self.application.wait_for_all_jobs(settle_s=1)
         assert last <= self.application.jobs_run()
         runs = Counter(self.numbers("work", "ran"))
-        for url in ("redis://{}:{}".format(*self._cluster.address(self._node)), *self.operator.branch_urls):
-            runs.update(unacknowledged_jobs(url))
+        for url in (self._url, *self.operator.branch_urls):
+            runs.update(unacknowledged_jobs(self._name, url))
         return runs
 
 
-def unacknowledged_jobs(url: str) -> Iterator[int]:
+def unacknowledged_jobs(library: str, url: str) -> Iterator[int]:
     """Yield the jobs that are stored as taken by a worker. A library retries them after up to an hour."""
-    with Redis.from_url(url, db=1) as client:
-        for message in client.hvals("unacked"):
-            yield int(json.loads(message)[0]["headers"]["id"].removeprefix("job-"))
-    with Redis.from_url(url, decode_responses=True) as client:
-        for id in {*client.zrange("rq:wip:default", 0, -1), *client.lrange("rq:queue:default:intermediate", 0, -1)}:
-            yield int(re.search(r"\d+", client.hget(f"rq:job:{id.partition(':')[0]}", "description"))[0])
-        for id in client.lrange("bull:jobs:active", 0, -1):
-            yield json.loads(client.hget(f"bull:jobs:{id}", "data"))["number"]
+    with Redis.from_url(url, db=int(library == "celery")) as client:
+        for key in set(client.scan_iter(count=10_000)):
+            if key.endswith(b"unacked"):
+                for message in client.hvals(key):
+                    yield int(json.loads(message)[0]["headers"]["id"].removeprefix("job-"))
+            elif found := re.fullmatch(rb"(.*):(wip:default|queue:default:intermediate)", key):
+                for id in client.zrange(key, 0, -1) if b"wip" in key else client.lrange(key, 0, -1):
+                    job = b"%b:job:%b" % (found[1], id.partition(b":")[0])
+                    yield int(re.search(rb"\d+", client.hget(job, "description"))[0])
+            elif key.endswith(b":jobs:active"):
+                for id in client.lrange(key, 0, -1):
+                    yield json.loads(client.hget(key.removesuffix(b"active") + id, "data"))["number"]
+            elif key.startswith(b"arq:job:"):
+                yield pickle.loads(client.get(key))["a"][0]
+            elif found := re.fullmatch(rb"(.*):__acks__\.[^.]+\.(.*)", key):
+                messages = client.hgetall(b"%b:%b.msgs" % found.groups())
+                yield from (json.loads(messages[id])["args"][0] for id in client.smembers(key) & messages.keys())
 
 
 @pytest.fixture
@@ -170,13 +214,16 @@ def cluster(tmp_path: Path, clusters: list[Cluster]) -> Cluster:
     return started(clusters[0])
 
 
-@pytest.mark.parametrize(("library", "mistake", "fault"), size(SOME_DRILLS, SOME_DRILLS, long=EVERY_DRILL))
+@pytest.mark.parametrize(("library", "prefix", "mistake", "fault"), size(SOME_DRILLS, SOME_DRILLS, long=EVERY_DRILL))
 def test_every_job_of_a_running_application_runs(
-    library: str, mistake: str, fault: str, cluster: Cluster, tmp_path: Path
+    library: str, prefix: str, mistake: str, fault: str, cluster: Cluster, tmp_path: Path
 ) -> None:
-    with Drill(cluster, tmp_path, library, fault) as drill:
+    with Drill(cluster, tmp_path, library, fault, prefix) as drill:
         drill.application.add_worker()
         drill.application.run_some(1)
+        if library == "sidekiq":  # It stores its statistics every few seconds.
+            drill.enqueue(99)
+            eventually(lambda: b"100" in drill.client.mget("stat:processed", f"{SHOP}:stat:processed"), "it counts")
         drill.slow_file.touch()
         scheduled_first = drill.enqueue(3, LATE_S)
         waiting = drill.enqueue(drill.library.backlog)
@@ -209,9 +256,10 @@ def test_every_job_of_a_running_application_runs(
     assert repeated <= (sent_before & ran_unaided) - acknowledged_before
     assert len(repeated) <= in_flight_max
 
-    have_ids_restarted = library == "bullmq" and mistake != "purge"
+    have_ids_restarted = library in ("bullmq", "bull") and mistake != "purge"
     assert bool(drill.operator.branch_urls) == have_ids_restarted
-    if library in ("celery", "bullmq"):
+    assert drill.operator.choices == ({"write anyway"} if (library, mistake) == ("sidekiq", "flushall") else set())
+    if library in ("celery", "bullmq", "bull"):
         assert without_result <= (sent_before if have_ids_restarted else set())
 
 
@@ -230,13 +278,19 @@ def test_old_and_new_django_sessions_are_valid(mistake: str, fault: str, cluster
 
 
 @pytest.mark.parametrize(
-    ("library", "mistake", "count", "delay_s"),
-    [("rq", "purge", 30, 0), ("bullmq", "obliterate", 20, 3), ("bullmq", "obliterate", size(1200, 1200, long=5000), 0)],
+    ("library", "prefix", "mistake", "count", "delay_s"),
+    [
+        ("rq", "", "purge", 30, 0),
+        ("rq", SHOP, "delete", 30, 0),
+        ("bull", "", "obliterate", 20, 0),
+        ("bullmq", "", "obliterate", 20, 3),
+        ("bullmq", "", "obliterate", size(1200, 1200, long=5000), 0),
+    ],
 )
 def test_an_idle_queue_returns_to_the_cluster(
-    library: str, mistake: str, count: int, delay_s: int, cluster: Cluster, tmp_path: Path
+    library: str, prefix: str, mistake: str, count: int, delay_s: int, cluster: Cluster, tmp_path: Path
 ) -> None:
-    with Drill(cluster, tmp_path, library) as drill:
+    with Drill(cluster, tmp_path, library, prefix=prefix) as drill:
         drill.enqueue(count, delay_s)
         drill.make(mistake)
         drill.undo(mistake)
@@ -247,14 +301,113 @@ def test_an_idle_queue_returns_to_the_cluster(
             assert drill.numbers("work", "ran") == drill.numbers("produce", "sent")
 
 
-@pytest.mark.parametrize("new_jobs", size([5], [5], long=[5, 20, 25]))
-def test_old_and_new_bullmq_jobs_with_the_same_ids_run_once(new_jobs: int, cluster: Cluster, tmp_path: Path) -> None:
-    with Drill(cluster, tmp_path, "bullmq") as drill:
+@pytest.mark.parametrize(
+    ("library", "new_jobs", "db"),
+    size(SOME_COLLISIONS, SOME_COLLISIONS, long=[*product(("bullmq", "bull"), (5, 20, 25), (0, 2))]),
+)
+def test_old_and_new_jobs_with_the_same_ids_run_once(
+    library: str, new_jobs: int, db: int, cluster: Cluster, tmp_path: Path
+) -> None:
+    with Drill(cluster, tmp_path, library, db=db) as drill:
         drill.enqueue(20)
         drill.make("flushall")
         drill.application.add_worker()
         new = drill.enqueue(new_jobs)
-        eventually(lambda: drill.application.jobs_run() == new, "the new jobs run")
+        drill.wait_for(new)
         drill.undo("flushall")
         drill.enqueue(5)
+        assert set(drill.finish_jobs().values()) == {1}
+
+
+def test_the_parents_of_bullmq_flows_follow_their_children_to_the_branch(cluster: Cluster, tmp_path: Path) -> None:
+    with Drill(cluster, tmp_path, "bullmq") as drill:
+        drill.application.run_role("flows")
+        drill.make("flushall")
+        drill.enqueue(1)
+        drill.undo("flushall")
+        (url,) = drill.operator.branch_urls
+        for variables in {}, {"QUEUE": "parents"}, {"QUEUE": "parents", "SERVER_URL": url}:
+            drill.application.add_worker(**variables)
+        eventually(lambda: len(drill.application.jobs_run()) == 21, "all children and parents run")
+        assert sorted(drill.numbers("work", "ran")) == [0, *range(100, 110), *range(200, 210)]
+
+
+def test_the_tasks_that_hueys_scheduler_took_before_a_purge_do_not_run_again(cluster: Cluster, tmp_path: Path) -> None:
+    with Drill(cluster, tmp_path, "huey") as drill:
+        drill.application.add_worker()
+        drill.application.run_some(1)
+        with drill.operator.making_mistake():  # The operator cannot tell the scheduler's entries by their time.
+            for _ in range(3):
+                drill.wait_for(drill.enqueue(15, delay_s=1))
+            drill.slow_file.touch()
+            drill.enqueue(30)
+            assert drill.client.delete("huey.redis.jobs")  # This is all that flush_queue() does.
+        drill.operator.undo(drill.library.purged)
+        drill.slow_file.unlink()
+        assert set(drill.finish_jobs().values()) == {1}
+
+
+def test_the_jobs_of_arq_return_with_their_data_under_volatile_lru(cluster: Cluster, tmp_path: Path) -> None:
+    output_of("config", "set", "maxmemory_policy", "volatile-lru", "--yes", *nodes(cluster))
+    with Drill(cluster, tmp_path, "arq") as drill:
+        drill.application.add_worker()
+        drill.enqueue(20, SOON_S)
+        drill.make("flushall")
+        drill.undo("flushall")
+        assert drill.operator.choices == {"write the cache too"}
+        assert set(drill.finish_jobs().values()) == {1}
+
+
+@pytest.mark.parametrize("are_ids_dropped", [False, True])
+def test_rq_jobs_whose_keys_were_deleted_run_or_are_named(
+    are_ids_dropped: bool, cluster: Cluster, tmp_path: Path
+) -> None:
+    with Drill(cluster, tmp_path, "rq", prefix=SHOP) as drill:
+        drill.enqueue(30)
+        keys = drill.client.keys(f"{SHOP}:job:*")
+        with drill.operator.making_mistake():
+            assert sum(map(drill.client.delete, keys)) == 30
+        if are_ids_dropped:
+            drill.application.add_worker()
+            eventually(lambda: not drill.client.exists(f"{SHOP}:queue:default"), "the worker drops the ids")
+            with pytest.raises(Unfinished, match="enqueue_job") as failure:
+                drill.operator.undo(drill.library.purged)
+            assert [key for key in keys if key.decode() not in str(failure.value)] == []
+        else:
+            drill.operator.undo(drill.library.purged)
+            drill.application.add_worker()
+            assert set(drill.finish_jobs().values()) == {1}
+
+
+def test_held_celery_tasks_that_finish_after_a_flush_do_not_run_again(cluster: Cluster, tmp_path: Path) -> None:
+    with Drill(cluster, tmp_path, "celery", prefix=SHOP, db=1) as drill, cluster.client("A", db=1) as broker:
+        drill.application.add_worker()
+        drill.application.run_some(1)
+        held = drill.enqueue(10, SOON_S)
+        eventually(lambda: broker.hlen(f"{SHOP}unacked") == 10, "the worker holds the tasks")
+        drill.make("flushall")
+        drill.wait_for(held)
+        eventually(lambda: len(broker.keys(f"{SHOP}*celery-task-meta-*")) == 10, "the results are stored")
+        drill.undo("flushall")
+        assert set(drill.finish_jobs().values()) == {1}
+
+
+def test_clearing_djangos_cache_neither_hides_a_flush_nor_repeats_its_undo(cluster: Cluster, tmp_path: Path) -> None:
+    output_of("config", "set", "cache_databases", "2", "--yes", *nodes(cluster))
+    (tmp_path / "site").mkdir()
+    with Drill(cluster, tmp_path, "huey") as drill, Drill(cluster, tmp_path / "site", "django") as site:
+
+        def clear_cache() -> None:
+            site.enqueue(20)
+            site.application.run_role("purge")
+
+        jobs = drill.enqueue(20)
+        drill.make("flushall")
+        for _ in range(LISTED_MAX + 1):
+            clear_cache()
+        drill.undo("flushall")
+        drill.application.add_worker()
+        drill.wait_for(jobs)
+        clear_cache()
+        drill.operator.follow(f"{drill.operator.command} --undo flush --merge --yes")
         assert set(drill.finish_jobs().values()) == {1}
