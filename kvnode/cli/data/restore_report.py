@@ -66,9 +66,8 @@ def print_newer_writes(newer: Sequence[NewerWrites], request: RestoreRequest, se
 
 
 def _describe_copy(copy: DirectoryScan) -> str:
-    source = copy
     why = f", followed by a gap: {copy.why}" if copy.why else ""
-    return f"{source.path}: node {copy.node_id}, up to seq {source.end.seq} ({moment(source.end_ms)}){why}"
+    return f"{copy.path}: node {copy.node_id}, up to seq {copy.end.seq} ({moment(copy.end_ms)}){why}"
 
 
 def _print_restore_point(plan: Plan, time_ms: int | None) -> None:

@@ -18,7 +18,7 @@ from itertools import chain, islice
 from kvnode import versions
 from kvnode.admin.history.history import History
 from kvnode.admin.recover.finding.flushes import CacheUse, flush_name
-from kvnode.admin.recover.finding.removals import BULK, Effects, Removal, removed_by
+from kvnode.admin.recover.finding.removals import BULK, REMOVING, Effects, Removal, removed_by
 from kvnode.admin.recover.finding.selection import Name, Scope, Undone
 from kvnode.admin.recover.finding.sketch import Sketch
 from kvnode.store.effects import Entry, unwrap
@@ -38,7 +38,6 @@ CAPPED_MAX = 1000
 """An entry that adds to a key and removes up to this many elements from it keeps it at its usual length."""
 _PREFIX = re.compile(rb"[A-Za-z_{][A-Za-z_{}-]{0,39}[:/.]")
 _STEM = re.compile(rb"[^:]+:")
-_REMOVING = re.compile(rb"DEL|EMPTY|FLUSH|REM|POP|LSPLICE|XTRIM")
 
 
 class Kind(Enum):
@@ -213,7 +212,7 @@ class _Finder:
             report(record.size)
             self._time_ms = record.time_ms
             yield from self._end(self._due())
-            may_remove = _REMOVING.search(record.raw)
+            may_remove = REMOVING.search(record.raw)
             for seq, effects in enumerate(map(effects_in, record.entries), record.first_seq):
                 if may_remove:
                     yield from self._add_removal(seq, effects)

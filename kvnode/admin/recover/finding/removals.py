@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 
 from kvclient.migration.servers.receipts import RECEIPTS
@@ -14,6 +15,8 @@ Effects = list[tuple[int, Entry]]
 
 BULK = 10
 """An entry that removes this many keys and elements is not taken for a worker's step."""
+REMOVING = re.compile(rb"DEL|EMPTY|FLUSH|REM|POP|LSPLICE|XTRIM")
+"""A record that removes anything has one of these in its bytes."""
 QUEUE_TYPES = frozenset({"list", "zset"})
 
 

@@ -6,15 +6,15 @@ A worker that takes an id while its key is missing drops the id. Recovering the 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, takewhile
 from pathlib import Path
 
 from kvclient.migration.pieces import HASH, LIST, STRING, ZSET
 from kvnode.admin.history.narrow import Keys
 from kvnode.admin.recover.finding.point import Later, RecoveryPoint, undone_by
-from kvnode.admin.recover.finding.removals import QUEUE_TYPES
-from kvnode.admin.recover.finding.selection import Name, Scope
+from kvnode.admin.recover.finding.removals import QUEUE_TYPES, REMOVING
+from kvnode.admin.recover.finding.selection import Name
 from kvnode.admin.recover.lost.list_replay import LIST_VERBS, ListReplay
 from kvnode.admin.recover.lost.named_keys import elements_in, endings_of
 from kvnode.admin.recover.lost.scanning import entries_after, mistake_times
@@ -33,21 +33,15 @@ LOOK_BACK = 10_000
 
 def in_no_queue(
     point: RecoveryPoint,
-    scope: Scope,
+    is_elsewhere: Callable[[Name], bool],
     lost: Rows,
     later: Later,
     place: Path,
-    *,
     after_seq: int = 0,
-    kept_out: Container[Name] = (),
 ) -> list[Name]:
     """Return those among the `lost` keys, for the removals after `after_seq`. Temporary files are named after `place`.
 
-    The undone entries of a queue outside `scope` or in `kept_out` do not count, because another run may recover it."""
-
-    def is_elsewhere(name: Name) -> bool:
-        return not scope.has(*name) or name in kept_out
-
+    `is_elsewhere` tells the queues whose undone removals a branch or another run takes care of."""
     if not (names := _shortened(point, later, after_seq)):
         return []
     ids = {hash((row.db, id)) for row in lost(STRING, HASH) for id in _ids_of(row)}
@@ -77,7 +71,8 @@ def _shortened(point: RecoveryPoint, later: Later, after_seq: int) -> dict[Name,
     Before the point, only a purge counts, because a job that a worker took then still had its data."""
     undone, times, found = undone_by(point.option), mistake_times(point), dict[Name, int]()
     start = after_seq or max(point.source.begin.seq, point.seq - LOOK_BACK)
-    for seq, time_ms, effects in entries_after(start, _records_after(point, start, later)):
+    records = (record for record in _records_after(point, start, later) if REMOVING.search(record.raw))
+    for seq, time_ms, effects in entries_after(start, records):
         for db, effect in effects:
             is_purge = effect[0] in ("DEL", "EMPTY") and time_ms in times and seq not in undone
             is_taken = effect[0] == "EMPTY" or (value_type(effect) in QUEUE_TYPES and removed_count(effect))

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kvnode.admin.recover.finding.point import Later, RecoveryPoint
-from kvnode.admin.recover.finding.selection import Name, Scope
+from kvnode.admin.recover.finding.selection import Name
 from kvnode.admin.recover.folder import Job, Left
 from kvnode.admin.recover.lost.counters import logged_restarts
 from kvnode.admin.recover.lost.dropped import in_no_queue
@@ -19,9 +19,7 @@ from kvnode.admin.recover.writing.stages import read_batches
 from kvnode.store.verbs import added_by, key_of, keys_of, removed_names
 
 
-def check_afterwards(
-    job: Job, plan: Path, point: RecoveryPoint, scope: Scope, choice: Choice, later: Later, work: Path
-) -> None:
+def check_afterwards(job: Job, plan: Path, point: RecoveryPoint, choice: Choice, later: Later, work: Path) -> None:
     """Note in `job` what needs the operator. `later` must reach beyond its last write."""
 
     def planned(*types: bytes) -> Iterator[StoredKey]:
@@ -32,7 +30,7 @@ def check_afterwards(
         rows = (row for row in planned() if row[:2] in revived and not (revived[row[:2]] and row.type in QUEUES))
         job.leave(Left.REVIVED, (row[:2] for row in rows))
     if job.checks_queues:
-        job.leave(Left.IN_NO_QUEUE, in_no_queue(point, scope, planned, later, work / "queues", after_seq=job.read_seq))
+        job.leave(Left.IN_NO_QUEUE, in_no_queue(point, lambda _: False, planned, later, work / "queues", job.read_seq))
     restarts = () if choice.accepts_all else logged_restarts(point, later, job.read_seq)
     if names := {each.name for each in restarts if not choice.accepts(each.name)}:
         job.leave(Left.RESTARTED, names.intersection(row[:2] for row in planned()))

@@ -115,10 +115,14 @@ class Triage:
         preview.superseded, preview.deleted = Tally.of(self._here(undo.superseded)), Tally.of(self._here(undo.deleted))
         preview.deleted_queues, preview.resumed = self._here(undo.deleted_queues), preview.resumed - preview.colliding
         if undo.affected.spares_queues:
-            place = self._work / "queues"
-            scope, kept_out = undo.affected.scope, set(undo.deleted_queues)
-            unqueued = in_no_queue(undo.point, scope, self._rows_here, self._later, place, kept_out=kept_out)
-            preview.unqueued = [name for name in unqueued if not self._for_branch.has(*name)]
+            point, kept_out = undo.point, set(undo.deleted_queues)
+
+            def is_elsewhere(queue: Name) -> bool:
+                is_left = not undo.affected.scope.has(*queue) or queue in kept_out
+                # Among several undone entries, some may be a worker's, which no other run undoes.
+                return self._is_away(*queue) or (is_left and point.last_seq == point.seq + 1)
+
+            preview.unqueued = in_no_queue(point, is_elsewhere, self._rows_here, self._later, self._work / "queues")
 
     def batches(self) -> tuple[Iterator[list[StoredKey]], Iterator[list[StoredKey]]]:
         """Return the keys for the plan: the counters that clients must not restart meanwhile, and then the rest."""

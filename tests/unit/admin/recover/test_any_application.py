@@ -81,7 +81,7 @@ class Operator:
         self.undone, self.branches, self._done_again = [], {}, []
         self.complaints = ""
         """What the commands that failed have printed after their previews."""
-        self.has_accepted_repeats = False
+        self.has_accepted_repeats = self._has_written = False
 
     def undo(self):
         listing = recover()
@@ -107,6 +107,7 @@ class Operator:
         print(f"$ kvnode recover {shlex.join(command)}\n{output}exit code {result.exit_code}\n")
         assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
         self.undone.append(_undone(command))
+        self._has_written |= "\nRecovered " in output
         if "--include-cache" not in command and re.search(
             f"declared as cache.*{re.escape(self.app.key('job'))}", output
         ):
@@ -132,6 +133,7 @@ class Operator:
             for words in ("write anyway", "leave them out", "also undo", "all keys")
         )
         if any(f"    {quoted(app.counter_key(kind).encode())}" in output for kind in ("job", "user")):
+            self.complaints += output * self._has_written  # The ids have restarted between two commands.
             starts = *map(app.key, ("job", "user", "payloads", "numbers", "todo", "later", "doing")), "highest_"
             is_tried = any(word.startswith("--to-branch") for word in command)
             if is_tried or self.random.random() < 0.5:
