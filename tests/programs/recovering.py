@@ -21,7 +21,8 @@ from tests.support.cluster.proxy import READ_BYTES, Proxy
 COMMAND = re.compile(r"^ +(kvnode .*)$", re.MULTILINE)
 LISTED = re.compile(r"^(\d{4}-\S+Z) +(.*)\n +(kvnode .*)$", re.MULTILINE)
 RESTARTED = re.compile(r"^ +(\".*) was -?\d+, and then -?\d+$", re.MULTILINE)
-CHOICE = re.compile(r"^If .*, (write anyway|write the cache too|send all keys to a branch).*:\n +(.*)$", re.MULTILINE)
+WRITE, CACHE, DATA, BRANCH = "write anyway", "write the cache too", "also undo the entries", "send all keys to a branch"
+CHOICE = re.compile(rf"^If .*, ({WRITE}|{CACHE}|{DATA}|{BRANCH}).*:\n +(.*)$", re.MULTILINE)
 COMMITTED = re.compile(rb"\+QUEUED\r\n\*[1-9]")
 FAULTS_MAX = 16
 STEPS_MAX = 6
@@ -105,23 +106,13 @@ class Operator:
             and "the application's own work" not in text
         ]
         assert commands, "the list lacks the mistake"
-        self._follow_all(commands)
+        for command in commands:
+            self.follow(command)
 
-    def _follow_all(self, commands: list[str]) -> None:
-        for at, command in enumerate(commands, 1):
-            if not self.follow(command, has_others=at < len(commands)):
-                self._follow_all(commands[at:])
-                self.follow(command)
-                return
-
-    def follow(self, command: str, *, has_others: bool = False) -> bool:
-        """Run a command and those that it advises. Return False if it advises undoing one of the others first.
-
-        Raises Unfinished if more than a branch remains to do."""
+    def follow(self, command: str) -> None:
+        """Run a command and those that it advises. Raises Unfinished if more than a branch remains to do."""
         for _ in range(STEPS_MAX):
             code, output = self._run(command)
-            if has_others and "first undo the deletion of the keys" in output:
-                return False
             printed = COMMAND.findall(output)
             advised = [each for each in printed if each.startswith("kvnode recover ")]
             if not advised:
@@ -129,6 +120,7 @@ class Operator:
             if choices := dict(CHOICE.findall(output)):
                 assert code == 2
                 self.choices.add(choice := self._choose(output))
+                assert choice in choices, "no printed choice is safe"
                 command = choices[choice]
             else:
                 command = advised[0 if self.merges_at_once else -1]
@@ -140,15 +132,15 @@ class Operator:
         assert code == (1 if branches else 0)
         for each in set(branches) - set(self._branches):
             self._branches[each] = self._serve_branch(each)
-        return True
 
     def _choose(self, output: str) -> str:
-        if "write the cache too" in output:
-            return "write the cache too"
+        for choice in CACHE, DATA:
+            if choice in output:
+                return choice
         counters = RESTARTED.findall(output)
         are_statistics = counters and self._statistics and all(re.search(self._statistics, each) for each in counters)
         is_all_shown = f"Conflict: {len(counters)} counter" in output and output.count("Conflict: ") == 1
-        return "write anyway" if are_statistics and is_all_shown else "send all keys to a branch"
+        return WRITE if are_statistics and is_all_shown else BRANCH
 
     def _start(self, command: str) -> tuple[subprocess.Popen, Path]:
         print(f"$ {command}")

@@ -27,7 +27,7 @@ from redis import Redis
 from kvnode.admin.recover.finding.deletions import LISTED_MAX
 from tests.programs.job_application import PROGRAMS, RECOVERY_S, Application, kill_leader
 from tests.programs.launching import SERVER, leader_other_than
-from tests.programs.recovering import Operator, Unfinished
+from tests.programs.recovering import CACHE, DATA, WRITE, Operator, Unfinished
 from tests.support.cli.running import output_of
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import Cluster, eventually
@@ -85,6 +85,8 @@ SOME_DRILLS = [
     ("arq", "", "flushall", "SIGTERM"),
     ("dramatiq", "", "purge", "no fault"),
 ]
+CHOICES = {("sidekiq", "flushall"): {WRITE}, ("bull", "purge"): {DATA}}
+"""Only these drills have a conflict. Bull deletes its queues and their jobs in separate entries."""
 SOME_SESSION_DRILLS = [("purge", "leader kill")]
 SOME_COLLISIONS = [("bullmq", 5, 2), ("bull", 5, 0)]
 
@@ -258,7 +260,7 @@ def test_every_job_of_a_running_application_runs(
 
     have_ids_restarted = library in ("bullmq", "bull") and mistake != "purge"
     assert bool(drill.operator.branch_urls) == have_ids_restarted
-    assert drill.operator.choices == ({"write anyway"} if (library, mistake) == ("sidekiq", "flushall") else set())
+    assert drill.operator.choices == CHOICES.get((library, mistake), set())
     if library in ("celery", "bullmq", "bull"):
         assert without_result <= (sent_before if have_ids_restarted else set())
 
@@ -354,7 +356,7 @@ def test_the_jobs_of_arq_return_with_their_data_under_volatile_lru(cluster: Clus
         drill.enqueue(20, SOON_S)
         drill.make("flushall")
         drill.undo("flushall")
-        assert drill.operator.choices == {"write the cache too"}
+        assert drill.operator.choices == {CACHE}
         assert set(drill.finish_jobs().values()) == {1}
 
 
