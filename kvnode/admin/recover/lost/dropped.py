@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, takewhile
 from pathlib import Path
 
+from kvclient.job_libraries import resembles
 from kvclient.migration.pieces import HASH, LIST, STRING, ZSET
 from kvnode.admin.history.narrow import Keys
 from kvnode.admin.recover.finding.point import Later, RecoveryPoint, undone_by
@@ -47,9 +48,12 @@ def in_no_queue(
     ids = {hash((row.db, id)) for row in lost(STRING, HASH) for id in _ids_of(row)}
     if not ids or not (left := _departures(point, is_elsewhere, later, names, ids, place)):
         return []
+    undone = undone_by(point.option)
     for row in lost(LIST, ZSET):
-        for id in elements_in(row):
-            left.get((row.db, id), {}).pop(row.name, None)
+        for name in left.keys() & {(row.db, id) for id in elements_in(row)}:
+            # One queue is enough for an id that the mistake has removed from several.
+            taken = {queue: seq for queue, seq in left[name].items() if seq > point.seq and seq not in undone}
+            left[name] = {queue: seq for queue, seq in taken.items() if queue != row.name}
     seqs = {
         row[:2]: found
         for row in lost(STRING, HASH)
@@ -76,7 +80,7 @@ def _shortened(point: RecoveryPoint, later: Later, after_seq: int) -> dict[Name,
         for db, effect in effects:
             is_purge = effect[0] in ("DEL", "EMPTY") and time_ms in times and seq not in undone
             is_taken = effect[0] == "EMPTY" or (value_type(effect) in QUEUE_TYPES and removed_count(effect))
-            if is_purge or (is_taken and seq > point.seq):
+            if (is_purge or (is_taken and seq > point.seq)) and not resembles(key_of(effect), "signals"):
                 found.setdefault((db, key_of(effect)), seq)
     return found
 
@@ -114,8 +118,14 @@ def _departures(
                 for id in queues.apply(db, effect):
                     if counts and hash((db, id)) in ids and (db, key, id) not in others:
                         left[db, id][key] = seq
-                for id in added_by(effect):
-                    if hash((db, id)) in ids and not left[db, id].pop(key, 0) and seq > point.last_seq:
+            for id in added_by(effect) if value_type(effect) in QUEUE_TYPES else ():
+                if hash((db, id)) in ids:
+                    # A scheduler moves an id to its queue. A worker's own list, to which it moves one, is no queue.
+                    own, key = left[db, id], key_of(effect)
+                    origins = [each for each in own if each == key or queues.is_schedule((db, each))]
+                    for each in origins:
+                        del own[each]
+                    if not origins and seq > point.last_seq:
                         others.add((db, key, id))
     return {name: seqs for name, seqs in left.items() if seqs}
 
@@ -141,6 +151,10 @@ class _Queues:
     def __init__(self) -> None:
         self._lists: defaultdict[Name, ListReplay] = defaultdict(ListReplay)
         self._sorted_sets: defaultdict[int, KeySpace] = defaultdict(KeySpace)
+        self._scored: set[Name] = set()
+
+    def is_schedule(self, name: Name) -> bool:
+        return name in self._scored and not resembles(name[1], "queues")
 
     def apply(self, db: int, effect: Entry) -> Iterable[bytes]:
         """Return the elements that an effect removes, unless they live on under another name."""
@@ -158,5 +172,6 @@ class _Queues:
         if verb == "ZADD" or (value_type(effect) == "zset" and value is not None):
             members = [*removed_elements(value, effect)] if removed_count(effect) else []
             sorted_sets.apply([effect])
+            self._scored.add((db, key))
             return members
         return ()

@@ -78,12 +78,12 @@ class NamedKeys:
     def _scan(self, point: RecoveryPoint) -> None:
         times, undone = mistake_times(point), undone_by(point.option)
         for seq, time_ms, effects in entries_until(point, point.source.end.seq):
-            if seq > point.last_seq and not (point.undone and time_ms in times):
+            if seq > point.last_seq and not point.undone:
                 break
-            # A worker deletes the lock of each finished job, which must not be taken for missing data.
-            is_intended = seq not in undone and (time_ms < times.start or removed_by(effects).is_routine)
+            # A worker deletes the lock or the data of a finished job, which must not be taken for missing data.
+            is_intended = seq not in undone and (time_ms not in times or removed_by(effects).is_routine)
             for db, effect in effects:
-                if seq <= point.last_seq:
+                if seq <= point.last_seq or effect[0] in ("DEL", "HDEL"):
                     self._apply(db, effect, is_intended=is_intended)
                 if effect[0] in ("DEL", "HDEL") and not (is_intended or seq in undone):
                     self.removals.setdefault((db, key_of(effect)), []).append(seq)

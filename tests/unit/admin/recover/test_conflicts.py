@@ -290,6 +290,23 @@ def test_every_job_whose_id_was_dropped_is_named(client, is_after_preview):
     ]
 
 
+def test_a_job_that_has_only_become_due_meanwhile_is_in_a_queue(client):
+    client.pipeline().zadd("later", {"7": 1}).set("job:7", "data").execute()
+    client.delete("job:7")
+    seq = seq_of(client)
+    client.pipeline(transaction=False).zrem("later", "7").rpush("queue", "7").execute()
+    recover("--undo", seq, "--yes")
+
+
+def test_a_job_that_has_finished_since_the_purge_is_no_conflict(tools, client):
+    add_jobs(client, IDS)
+    client.delete("{shop}:queue")
+    seq = seq_of(client)
+    tools.sleep(10)
+    client.delete("{shop}:job:1")
+    recover("--undo", seq, "--yes", *ASK)
+
+
 def test_equal_ids_that_were_pushed_after_the_mistake_are_other_jobs(client):
     client.mset({b"user:" + id: "old" for id in IDS})
     client.delete(*client.keys())
