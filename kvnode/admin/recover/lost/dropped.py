@@ -43,10 +43,9 @@ def in_no_queue(
     """Return those among the `lost` keys, for the removals after `after_seq`. Temporary files are named after `place`.
 
     `is_elsewhere` tells the queues whose undone removals a branch or another run takes care of."""
-    if not (names := _shortened(point, later, after_seq)):
-        return []
     ids = {hash((row.db, id)) for row in lost(STRING, HASH) for id in _ids_of(row)}
-    if not ids or not (left := _departures(point, is_elsewhere, later, names, ids, place)):
+    names = _shortened(point, later, after_seq, ids) if ids else {}
+    if not names or not (left := _departures(point, is_elsewhere, later, names, ids, place)):
         return []
     undone = undone_by(point.option)
     for row in lost(LIST, ZSET):
@@ -69,18 +68,20 @@ def _ids_of(row: StoredKey) -> list[bytes]:
     return [*endings_of(row.name), *elements_in(row)]
 
 
-def _shortened(point: RecoveryPoint, later: Later, after_seq: int) -> dict[Name, int]:
+def _shortened(point: RecoveryPoint, later: Later, after_seq: int, ids: set[int]) -> dict[Name, int]:
     """Return the queues that may have lost ids, each with the first seq at which it did.
 
     Before the point, only a purge counts, because a job that a worker took then still had its data."""
-    undone, times, found = undone_by(point.option), mistake_times(point), dict[Name, int]()
+    times, found = mistake_times(point), dict[Name, int]()
     start = after_seq or max(point.source.begin.seq, point.seq - LOOK_BACK)
     records = (record for record in _records_after(point, start, later) if REMOVING.search(record.raw))
     for seq, time_ms, effects in entries_after(start, records):
         for db, effect in effects:
-            is_purge = effect[0] in ("DEL", "EMPTY") and time_ms in times and seq not in undone
-            is_taken = effect[0] == "EMPTY" or (value_type(effect) in QUEUE_TYPES and removed_count(effect))
-            if (is_purge or (is_taken and seq > point.seq)) and not resembles(key_of(effect), "signals"):
+            # The name of a lost string or hash is among the ids.
+            is_purge = effect[0] in ("DEL", "EMPTY") and hash((db, key_of(effect))) not in ids
+            is_taken = value_type(effect) in QUEUE_TYPES and removed_count(effect)
+            counts = (is_purge or is_taken) if seq > point.seq else is_purge and time_ms in times
+            if counts and not resembles(key_of(effect), "signals"):
                 found.setdefault((db, key_of(effect)), seq)
     return found
 

@@ -141,7 +141,8 @@ class Operator:
             return [[*command, *(f"--to-branch={start}*" for start in starts)]]
         if leave_out and self._keeps_mistake(leave_out[0]):
             return leave_out
-        if both and "--match" not in command:
+        added = [seq for seq in self.mistake.seqs if both and seq in _undone(both[0]) and seq not in self.undone[-1]]
+        if added and "--match" not in command:
             return both
         if "name data" in output and self._pending and (option := _undone(command).option) not in self._postponed:
             self._postponed.add(option)
