@@ -18,7 +18,7 @@ from kvnode.admin.recover.finding.removals import QUEUE_TYPES, REMOVING
 from kvnode.admin.recover.finding.selection import Name
 from kvnode.admin.recover.lost.list_replay import LIST_VERBS, ListReplay
 from kvnode.admin.recover.lost.named_keys import elements_in, endings_of
-from kvnode.admin.recover.lost.scanning import entries_after, mistake_times
+from kvnode.admin.recover.lost.scanning import entries_after, mistake_times, until_gap
 from kvnode.admin.recover.lost.undo import removed_elements
 from kvnode.admin.recover.markers import is_marker
 from kvnode.admin.recover.values import Rows, StoredKey, keys_in
@@ -87,8 +87,9 @@ def _shortened(point: RecoveryPoint, later: Later, after_seq: int, ids: set[int]
 
 
 def _records_after(point: RecoveryPoint, seq: int, later: Later) -> Iterator[Record]:
+    """Yield the records after a seq, up to any gap, across which removals by position cannot be replayed."""
     earlier = point.source.records_after(seq) if seq < point.seq else iter(())
-    return chain(takewhile(lambda record: record.last_seq <= point.seq, earlier), later())
+    return until_gap(point.seq, chain(takewhile(lambda record: record.last_seq <= point.seq, earlier), later()))
 
 
 def _departures(

@@ -37,6 +37,15 @@ def entries_after(seq: int, records: Iterable[Record]) -> Iterator[Scanned]:
                 yield Scanned(number, record.time_ms, effects_in(entry))
 
 
+def until_gap(seq: int, records: Iterable[Record]) -> Iterator[Record]:
+    """Yield the records that continue from a seq. A source may end before the cluster's retained log begins."""
+    for record in records:
+        if record.first_seq > seq + 1:
+            return
+        seq = max(seq, record.last_seq)
+        yield record
+
+
 def mistake_times(point: RecoveryPoint) -> range:
     """Return the cluster times at which a removal may belong to the mistake."""
     first = next(point.source.records_after(point.seq), None) if point.undone else None

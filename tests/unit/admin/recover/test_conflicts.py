@@ -8,8 +8,20 @@ import shlex
 import pytest
 from click.testing import CliRunner
 
+from kvnode.admin.recover import values
 from kvnode.cli import main
-from tests.support.cli.recovering import ASK, UNDO, at_transaction, commands_in, interrupt, recover, saved, seq_of
+from tests.support.cli.recovering import (
+    ASK,
+    COMPACTING,
+    UNDO,
+    at_transaction,
+    commands_in,
+    compact,
+    interrupt,
+    recover,
+    saved,
+    seq_of,
+)
 from tests.support.cli.running import output_of
 
 ASKING = *UNDO, "--merge", *ASK
@@ -201,6 +213,16 @@ def test_ids_that_restart_after_the_preview_are_no_success(client, shape, text):
         assert text in recover(*ASKING, code=1)
 
 
+def test_a_choice_on_the_terminal_continues_its_interrupted_run(client, monkeypatch):
+    monkeypatch.setattr(values, "BATCH_WEIGHT", 1)
+    client.mset({"a": "old", "b": "old", "c": "old"})
+    key = restart_ids(client)
+    with at_transaction(b"\r\nb\r\n", interrupt):
+        recover(*UNDO, "--merge", *ASK, "--to-branch", "highest", "--to-branch", "user:*", code=130)
+    assert "Continuing" in on_terminal("s", "highest user:*", "y", code=1)
+    assert (client.mget("a", "b", "c", "other"), client.hkeys(key)) == ([b"old"] * 4, [b"new"])
+
+
 def test_a_mistyped_pattern_writes_nothing(client):
     key = restart_ids(client)
     assert "'users:*' matches none" in recover(*WRITING, "--to-branch", "users:*", code=2)
@@ -288,6 +310,19 @@ def test_every_job_whose_id_was_dropped_is_named(client, is_after_preview):
     assert sorted(re.findall('^  "{shop}:job:(.*)"$', output, re.MULTILINE), key=int) == [
         id.decode() for id in IDS[:20]
     ]
+
+
+@pytest.mark.parametrize("tools", [COMPACTING], indirect=True)
+def test_a_gap_after_the_source_causes_a_warning(tools, client):
+    client.pipeline().set("job:1", "data").zadd("later", {"1": 1}).execute()
+    client.delete("job:1")
+    words = "saved", "--undo", seq_of(client), "--yes"
+    output_of("backup", "saved", "--with-log")
+    client.zadd("later", dict.fromkeys(IDS[1:], 2))
+    compact(tools, client)
+    client.zremrangebyrank("later", 5, 25)
+    assert "is not all there, so keys that clients have deleted since then may return" in recover(*words)
+    assert client.get("job:1") == b"data"
 
 
 def test_a_job_that_has_only_become_due_meanwhile_is_in_a_queue(client):
