@@ -27,7 +27,7 @@ from redis import Redis
 from kvnode.admin.recover.finding.deletions import LISTED_MAX
 from tests.programs.job_application import PROGRAMS, RECOVERY_S, Application, kill_leader
 from tests.programs.launching import SERVER, leader_other_than
-from tests.programs.recovering import CACHE, DATA, WRITE, Operator, Unfinished
+from tests.programs.recovering import CACHE, WRITE, Operator, Unfinished
 from tests.support.cli.running import output_of
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import Cluster, eventually
@@ -85,8 +85,8 @@ SOME_DRILLS = [
     ("arq", "", "flushall", "SIGTERM"),
     ("dramatiq", "", "purge", "no fault"),
 ]
-CHOICES = {("sidekiq", "flushall"): {WRITE}, ("bull", "purge"): {DATA}}
-"""Only these drills have a conflict. Bull deletes its queues and their jobs in separate entries."""
+CHOICES = {("sidekiq", "flushall"): {WRITE}}
+"""Only this drill has a conflict."""
 SOME_SESSION_DRILLS = [("purge", "leader kill")]
 SOME_COLLISIONS = [("bullmq", 5, 2), ("bull", 5, 0)]
 

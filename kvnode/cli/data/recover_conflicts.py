@@ -7,6 +7,7 @@ import shlex
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import islice
 
 import click
 
@@ -15,19 +16,19 @@ from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.recover.finding.deletions import ELEMENT_SPANS_MAX
 from kvnode.admin.recover.finding.point import undone_by
 from kvnode.admin.recover.folder import Job
-from kvnode.admin.recover.writing.choice import Choice, OnConflict
+from kvnode.admin.recover.writing.choice import CONFLICTS_SHOWN, Choice, OnConflict
 from kvnode.admin.recover.writing.conflicts import Conflicts
-from kvnode.cli.data.recover_report import command_line
+from kvnode.cli.data.recover_report import command_line, shown
 
 HARMLESS = (
     "these counters are only statistics",
     "no job needs the data that is named",
     "those entries belong to the mistake",
 )
-LEAVE_OUT = "If workers have made those entries, leave them out"
+LEAVE_OUT = "If the application has made the entries like that of {}, leave them out"
 SOME = (
-    "If a counter numbers jobs or records, send it and all keys that use its ids to a branch. To do so, add "
-    "--to-branch PATTERN for each group of them, such as 'jobs:*'."
+    "If a counter numbers jobs or records, send it to a branch with all keys that have its ids in their names or "
+    "values, such as the sessions of users. To do so, add --to-branch PATTERN for each group of them, such as 'user:*'."
 )
 BOTH = "If the jobs need that data, also undo the entries that have deleted it"
 WIDER = "A queue and its data must both be within any --match, and both or neither within --to-branch."
@@ -60,9 +61,9 @@ def _advice(job: Job, conflicts: Conflicts) -> Iterator[str]:
     yield f"If {conditions}, write anyway:\n  {_command(job, on_conflict='write')}"
     if conflicts.restarts:
         yield SOME
-    seqs = {seq for each in conflicts.lookalikes.values() for seq in each}
-    if 0 < len(seqs) <= ELEMENT_SPANS_MAX and (rest := undone.without(seqs)).spans:
-        yield f"{LEAVE_OUT}:\n  {command_line(rest.option)}"
+    for name, own in islice(conflicts.lookalikes.items(), CONFLICTS_SHOWN):
+        if len(own) <= ELEMENT_SPANS_MAX and (rest := undone.without(own)).spans:
+            yield f"{LEAVE_OUT.format(shown(name))}:\n  {command_line(rest.option)}"
     seqs = {seq for each in conflicts.without_data for seq in each.seqs}
     if seqs and len((both := undone.including(seqs)).spans) <= ELEMENT_SPANS_MAX:
         yield f"{BOTH}:\n  {command_line(both.option)}"

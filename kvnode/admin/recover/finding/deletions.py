@@ -19,7 +19,7 @@ from kvnode import versions
 from kvnode.admin.history.history import History
 from kvnode.admin.recover.finding.flushes import CacheUse, flush_name
 from kvnode.admin.recover.finding.removals import BULK, REMOVING, Effects, Removal, removed_by
-from kvnode.admin.recover.finding.selection import Name, Scope, Undone
+from kvnode.admin.recover.finding.selection import Name, Scope, Undone, stem_of
 from kvnode.admin.recover.finding.sketch import Sketch
 from kvnode.store.effects import Entry, unwrap
 from kvnode.store.verbs import added_by, effects_in, key_of, removed_count, value_type
@@ -33,6 +33,7 @@ SPANS_MAX, ELEMENT_SPANS_MAX = 10, 500
 """The ranges of seqs in a command. For deleted keys, --deletions-only can skip the entries in between instead."""
 PARTS_MAX, SMALL_KEPT_MAX = 10, 1000
 """The small deletions that are listed with a large one, and those that wait for a large one to end."""
+STEMS_MAX = 3
 EVICTED_PREFIXES_MAX = 1000
 CAPPED_MAX = 1000
 """An entry that adds to a key and removes up to this many elements from it keeps it at its usual length."""
@@ -43,7 +44,7 @@ _STEM = re.compile(rb"[^:]+:")
 class Kind(Enum):
     KEYS = auto()
     BATCHES = auto()
-    """Each entry deletes many keys. A deletion of one key just afterward is more likely the application's."""
+    """Each entry deletes many keys or a large one. A small deletion just afterward may be the application's."""
     ROUTINE = auto()
     """Each entry deletes a few keys and writes others, as when a job finishes."""
     ELEMENTS = auto()
@@ -70,6 +71,8 @@ class Deletion:
     pattern: bytes | None = None
     """A pattern that all its keys match."""
     example: Name = (0, b"")
+    stems: dict[bytes, Name] = field(default_factory=dict)
+    """The first deleted key with each of the first few stems."""
     largest: Name = (0, b"")
     """The key that lost the most elements in one entry."""
     has_several: bool = False
@@ -306,7 +309,7 @@ class _Finder:
         names = keys or [*elements]
         pattern = _pattern_of(names, is_own=not keys or weight >= BULK)
         if keys:
-            kind = Kind.ROUTINE if is_routine else self._kind_of_deletion([*removal.keys], pattern)
+            kind = Kind.ROUTINE if is_routine else self._kind_of_deletion([*removal.keys], weight, pattern)
         else:
             kind = self._kind_of_removal(weight, pattern, effects)
         id = kind, pattern if self._scope.pattern is None or not keys else None
@@ -318,7 +321,7 @@ class _Finder:
         burst.deletion.has_routine |= removal.is_routine
         if kind is Kind.FEW_ELEMENTS:
             self._dequeues[pattern], self._last_dequeue = seq, (self._number, pattern)
-        elif kind is Kind.KEYS and weight < BULK:
+        elif kind is Kind.KEYS:
             self._adopt_dequeue(burst.deletion, pattern)
         burst.open_until_ms = min(
             max(burst.open_until_ms, self._time_ms) + KEY_MS * weight, self._time_ms + PAUSE_MS_MAX
@@ -326,6 +329,9 @@ class _Finder:
         deletion = burst.deletion
         deletion.keys += len(keys)
         deletion.last_ms = self._time_ms
+        for name in keys[:BULK]:
+            if len(deletion.stems) < STEMS_MAX:
+                deletion.stems.setdefault(stem_of(name[1]), name)
         # An entry may remove one job from several keys, of which only the first is checked for additions.
         deletion.weight += elements[names[0]] if kind is Kind.FEW_ELEMENTS else weight
         deletion.is_cache &= all(self._cache.rules.covers(db, key, False) for db, key in names)
@@ -333,15 +339,13 @@ class _Finder:
         if elements and pattern != _pattern_of([*names, *elements], is_own=True):
             deletion.pattern = None
 
-    def _kind_of_deletion(self, keys: list[Name], pattern: bytes | None) -> Kind:
+    def _kind_of_deletion(self, keys: list[Name], weight: int, pattern: bytes | None) -> Kind:
+        if len(keys) == 1 and not self._shows_causes:
+            for type, kind in ("zset", Kind.UNCLEAR_ZSET), ("list", Kind.UNCLEAR_LIST):
+                if self._sketch.size(keys[0], type):
+                    return kind
         has_batches = (Kind.BATCHES, pattern if self._scope.pattern is None else None) in self._bursts
-        if len(keys) >= (2 if has_batches else BULK):
-            return Kind.BATCHES
-        if self._shows_causes or len(keys) > 1:
-            return Kind.KEYS
-        if self._sketch.size(keys[0], "zset"):
-            return Kind.UNCLEAR_ZSET
-        return Kind.UNCLEAR_LIST if self._sketch.size(keys[0], "list") else Kind.KEYS
+        return Kind.BATCHES if weight >= BULK or (has_batches and len(keys) > 1) else Kind.KEYS
 
     def _kind_of_removal(self, weight: int, pattern: bytes | None, effects: Effects) -> Kind:
         is_lowest = all(self._takes_lowest(db, effect) for db, effect in effects if removed_count(effect))

@@ -12,8 +12,16 @@ from kvnode.admin.history.narrow import Name as Name
 from kvnode.store.glob import literals_of, matcher
 
 EXAMPLES = 5
+SEPARATOR = re.compile(rb"[:/._#|-]")
+"""What stands between the parts of a key's name."""
 DELETIONS_ONLY, EVICTED = "--deletions-only", "--evicted"
 _TEMPORARY = TEMPORARY_PATTERN.strip(b"*")
+
+
+def stem_of(key: bytes) -> bytes:
+    """Return a key's name without its last part, which often is an id. After a colon, that is all the rest."""
+    last = key.rfind(b":") + 1 or max((found.end() for found in SEPARATOR.finditer(key)), default=len(key))
+    return key[:last]
 
 
 @dataclass(slots=True)

@@ -11,7 +11,7 @@ counters.py     the counters that have started again
 named_keys.py   the keys that the elements of a queue name
 job_data.py     the queues that must wait, because their data was refused or needs a merge
 dropped.py      the keys whose ids have left their queues
-lookalikes.py   the undone entries that may be a worker's
+lookalikes.py   the undone entries that may be the application's own
 scanning.py     reads the entries around the mistake for these
 
 What key names add to that:

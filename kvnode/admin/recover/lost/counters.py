@@ -9,9 +9,8 @@ the same entries, so only the operator can tell. For the same reason, --match do
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
-from math import inf
 from typing import NamedTuple
 
 from kvclient.migration.pieces import STRING
@@ -137,11 +136,13 @@ class _Counters:
             self._timed.discard(name)
 
 
-def live_restarts(server: Server, rows: list[StoredKey], *, only_lower: bool) -> Iterator[Restart]:
-    """Yield the lost strings that have a number again, which a gap in the log may hide. `rows` are of one database."""
+def live_restarts(server: Server, rows: list[StoredKey], counts: Callable[[int, int], bool]) -> Iterator[Restart]:
+    """Yield the restarts of lost strings that the log may not show. `rows` are of one database.
+
+    `counts` tells whether a live number counts as a restart of an old one."""
     old = {row.name: number for row in rows if row.type == STRING and (number := _number(row.plain_string))}
     if not old or not server.ask(rows[0].db, b"EXISTS", *old):
         return
     for key, reply in zip(old, server.each(rows[0].db, for_each([*old], b"GETRANGE", b"0", b"20")), strict=True):
-        if (new := _number(reply)) is not None and new < min(old[key] if only_lower else inf, FIRST_VALUE_MAX):
+        if (new := _number(reply)) is not None and new < FIRST_VALUE_MAX and counts(new, old[key]):
             yield Restart((rows[0].db, key), None, old[key], new)

@@ -39,14 +39,15 @@ def in_no_queue(
     later: Later,
     place: Path,
     after_seq: int = 0,
-) -> list[Name]:
-    """Return those among the `lost` keys, for the removals after `after_seq`. Temporary files are named after `place`.
+) -> dict[Name, Name]:
+    """Return those among the `lost` keys, each with the first queue that its id has left after `after_seq`.
 
-    `is_elsewhere` tells the queues whose undone removals a branch or another run takes care of."""
+    `is_elsewhere` tells the queues whose undone removals a branch or another run takes care of. Temporary files are
+    named after `place`."""
     ids = {hash((row.db, id)) for row in lost(STRING, HASH) for id in _ids_of(row)}
     names = _shortened(point, later, after_seq, ids) if ids else {}
     if not names or not (left := _departures(point, is_elsewhere, later, names, ids, place)):
-        return []
+        return {}
     undone = undone_by(point.option)
     for row in lost(LIST, ZSET):
         for name in left.keys() & {(row.db, id) for id in elements_in(row)}:
@@ -56,11 +57,15 @@ def in_no_queue(
     seqs = {
         row[:2]: found
         for row in lost(STRING, HASH)
-        if (found := {seq for id in _ids_of(row) for seq in left.get((row.db, id), {}).values() if seq > after_seq})
+        if (found := _by_seq((left.get((row.db, id), {}) for id in _ids_of(row)), after_seq))
     }
     if seqs:
         _forget_handled(point, later, seqs)
-    return sorted(name for name, found in seqs.items() if found)
+    return {name: (name[0], found[min(found)]) for name, found in sorted(seqs.items()) if found}
+
+
+def _by_seq(departures: Iterable[dict[bytes, int]], after_seq: int) -> dict[int, bytes]:
+    return {seq: queue for each in departures for queue, seq in each.items() if seq > after_seq}
 
 
 def _ids_of(row: StoredKey) -> list[bytes]:
@@ -132,7 +137,7 @@ def _departures(
     return {name: seqs for name, seqs in left.items() if seqs}
 
 
-def _forget_handled(point: RecoveryPoint, later: Later, seqs: dict[Name, set[int]]) -> None:
+def _forget_handled(point: RecoveryPoint, later: Later, seqs: dict[Name, dict[int, bytes]]) -> None:
     """Remove from `seqs` the removals of ids whose keys existed, as a client's write or a recovery shows."""
     undone, missing = undone_by(point.option), set()
     for seq, _, effects in entries_after(point.seq, later()):
@@ -142,9 +147,9 @@ def _forget_handled(point: RecoveryPoint, later: Later, seqs: dict[Name, set[int
             if (deletes_key(effect) or removed_count(effect)) and seq in undone:
                 missing.add(name)
             elif name not in missing:
-                seqs[name] = {each for each in seqs[name] if each > seq}
+                seqs[name] = {each: queue for each, queue in seqs[name].items() if each > seq}
             elif any(map(is_marker, effects)):
-                seqs[name] = {each for each in seqs[name] if each < seq}
+                seqs[name] = {each: queue for each, queue in seqs[name].items() if each < seq}
 
 
 class _Queues:

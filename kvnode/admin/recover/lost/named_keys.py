@@ -8,7 +8,6 @@ start is most like the queue's name.
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
@@ -16,6 +15,7 @@ from typing import NamedTuple
 
 from kvnode.admin.recover.finding.point import RecoveryPoint, undone_by
 from kvnode.admin.recover.finding.removals import removed_by
+from kvnode.admin.recover.finding.selection import SEPARATOR
 from kvnode.admin.recover.lost.scanning import entries_until, mistake_times
 from kvnode.admin.recover.values import StoredKey
 from kvnode.store.effects import Entry
@@ -24,7 +24,6 @@ from kvnode.store.verbs import added_by, deletes_key, flushed_by, key_of, keys_o
 ID_BYTES_MAX = 200
 QUEUE_IDS_MAX, IDS_MAX = 20_000, 200_000
 """The limits on the elements that are looked up, for one queue and for all."""
-_SEPARATOR = re.compile(rb"[:/._#|-]")
 
 
 class Named(NamedTuple):
@@ -37,7 +36,7 @@ class Named(NamedTuple):
 def endings_of(key: bytes) -> list[bytes]:
     """Return the ids with which a key's name may end, including all of it."""
     key = key[-ID_BYTES_MAX:]
-    return [key, *[key[found.end() :] for found in _SEPARATOR.finditer(key)]]
+    return [key, *[key[found.end() :] for found in SEPARATOR.finditer(key)]]
 
 
 def elements_in(row: StoredKey) -> Iterator[bytes]:
@@ -50,7 +49,7 @@ def _ids_in(row: StoredKey) -> set[bytes]:
 
 def _shared_parts(first: bytes, second: bytes) -> int:
     """Return how many parts, each with its separator, two names have in common at their start."""
-    return sum(second.startswith(first[: found.end()]) for found in _SEPARATOR.finditer(first))
+    return sum(second.startswith(first[: found.end()]) for found in SEPARATOR.finditer(first))
 
 
 class NamedKeys:

@@ -30,7 +30,7 @@ def check_afterwards(job: Job, plan: Path, point: RecoveryPoint, choice: Choice,
         rows = (row for row in planned() if row[:2] in revived and not (revived[row[:2]] and row.type in QUEUES))
         job.leave(Left.REVIVED, (row[:2] for row in rows))
     if job.checks_queues:
-        job.leave(Left.IN_NO_QUEUE, in_no_queue(point, lambda _: False, planned, later, work / "queues", job.read_seq))
+        job.leave_unqueued(in_no_queue(point, lambda _: False, planned, later, work / "queues", job.read_seq))
     restarts = () if choice.accepts_all else logged_restarts(point, later, job.read_seq)
     if names := {each.name for each in restarts if not choice.accepts(each.name)}:
         job.leave(Left.RESTARTED, names.intersection(row[:2] for row in planned()))

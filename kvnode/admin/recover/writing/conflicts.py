@@ -1,7 +1,7 @@
 """Finds what the log cannot settle, before a recovery writes anything.
 
 A conflict is a counter that has restarted, a queue whose elements name keys that will not be written, or an undone
-entry that looks like a worker's.
+entry that looks like the application's own.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Conflicts:
     restarts: list[Restart] = field(default_factory=list)
     without_data: list[WithoutData] = field(default_factory=list)
     lookalikes: dict[Name, list[int]] = field(default_factory=dict)
-    """By queue, the undone entries that may be a worker's."""
+    """By a queue or a deleted key, the undone entries that may be the application's."""
     is_complete: bool = True
     """All elements of the queues were looked up."""
 
@@ -81,7 +81,8 @@ class DataCheck:
         for name, missing in found.items():
             if missing:
                 is_cache = (name[0], missing[0].key) in cached and not self._for_branch.has(name[0], missing[0].key)
-                seqs = {seq for each in missing for seq in named.removals.get((name[0], each.key), ())}
+                others = {(name[0], each.key) for each in missing} - lost
+                seqs = {seq for each in others for seq in named.removals.get(each, ())}
                 conflicts.without_data.append(WithoutData(name, len(missing), missing[0].key, is_cache, seqs))
 
     def _not_in_cluster(self, db: int, keys: list[Named], lost: set[Name]) -> list[Named]:

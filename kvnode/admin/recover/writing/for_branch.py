@@ -52,14 +52,30 @@ class Branches:
 
     def keys_in_others(self, names: Sequence[object]) -> set[int]:
         """Return the hashes of the keys in the other branches that have been started."""
-        found: set[int] = set()
-        for file in self._folder.glob("queues-*-*.backup"):
-            directory = file.with_name(file.name.rpartition("-")[0])
-            if directory.is_dir() and directory != self._directory("queues", names):
-                source = read_backup(REAL, file)
-                for block in source.state.blocks() if source.state and source.end.seq == self._seq else ():
-                    found.update(hash(place_of(entry)) for entry in key_entries(block))
-        return found
+        own = self._directory("queues", names)
+        return {key for file, place in self._files() if place != own and place.is_dir() for key in self._keys_in(file)}
+
+    def remove_outdated(self, written: Iterable[Name]) -> list[Path]:
+        """Delete and return the files of unstarted branches that have a key of the job's plan or its own branch."""
+        own_file, own = map(Path, self._job.branches.get("queues", ("", "")))
+        others = {file: self._keys_in(file) for file, place in self._files() if place != own and not place.is_dir()}
+        if not any(others.values()):
+            return []
+        taken = set().union(*others.values()).intersection(map(hash, written))
+        taken |= self._keys_in(own_file) if "queues" in self._job.branches else set()
+        for file in (outdated := [file for file, keys in others.items() if keys & taken]):
+            file.unlink()
+        return outdated
+
+    def _files(self) -> list[tuple[Path, Path]]:
+        """Return the saved queues of all mistakes, each with the directory of its branch."""
+        return [(each, each.with_name(each.name.rpartition("-")[0])) for each in self._folder.glob("queues-*-*.backup")]
+
+    def _keys_in(self, file: Path) -> set[int]:
+        """Return the hashes of a file's keys, if it was saved for this mistake."""
+        source = read_backup(REAL, file)
+        blocks = source.state.blocks() if source.state and source.end.seq == self._seq else ()
+        return {hash(place_of(entry)) for block in blocks for entry in key_entries(block)}
 
     def save(self, kind: str, names: Sequence[object], rows: Iterable[StoredKey]) -> None:
         """Write `rows`, which must be in order, and note the branch in the job.

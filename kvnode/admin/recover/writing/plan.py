@@ -46,7 +46,7 @@ class Preview:
     reordered: Tally = field(default_factory=Tally)
     deleted: Tally = field(default_factory=Tally)
     deleted_queues: list[Name] = field(default_factory=list)
-    unqueued: list[Name] = field(default_factory=list)
+    unqueued: dict[Name, Name] = field(default_factory=dict)
     paused: Tally = field(default_factory=Tally)
     for_branch: Tally = field(default_factory=Tally)
     in_other_branch: Tally = field(default_factory=Tally)

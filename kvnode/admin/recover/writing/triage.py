@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import chain
+from operator import lt, ne
 from pathlib import Path
 
 from kvclient.migration.pieces import LIST, SET, ZSET
@@ -45,25 +46,25 @@ class Triage:
         self._for_branch = ForBranch((), set())
         self.preview = Preview(recovered=undo.recovered, reordered=undo.reordered)
 
-    def sort(self, lost: Iterable[StoredKey], *, is_log_complete: bool) -> None:
-        """Read the lost keys, and find the counters that have restarted."""
-        undo, preview, server = self._undo, self.preview, self._server
+    def sort(self, lost: Iterable[StoredKey], *, is_log_complete: bool, is_own: bool) -> None:
+        """Read the lost keys, and find the counters that have restarted. `is_own` is false for another cluster's."""
+        undo, pauses = self._undo, self._pauses()
         if self._skipped.is_declared:
             lost = self._without_cache(lost)
-        self._stages = Stages(
-            map(self._queues.examine, self._corrected(lost, pauses := self._pauses())), self._work / "lost"
-        )
-        preview.resumed, preview.paused = pauses.resumed, pauses.left
+        self._stages = Stages(map(self._queues.examine, self._corrected(lost, pauses)), self._work / "lost")
+        self.preview.resumed, self.preview.paused = pauses.resumed, pauses.left
         colliding: set[Name] = set()
         if not undo.replaces:
+            # Safety: After a restore, both clusters have counted on from one value, and either may be ahead.
             is_undo = undo.point.undone is not None
-            logged = logged_restarts(undo.point, self._later, undo.point.seq)
-            only_lower = is_log_complete or undo.again or not is_undo
-            live = (live_restarts(server, batch, only_lower=only_lower) for batch in self._stages.counters())
-            found = {each[:2]: each for each in chain(chain.from_iterable(live), reversed(logged))}
+            counts = ne if not is_own else lt if is_log_complete or undo.again or not is_undo else lambda *_: True
+            live = [each for batch in self._stages.counters() for each in live_restarts(self._server, batch, counts)]
+            found = {
+                each[:2]: each for each in (*live, *logged_restarts(undo.point, self._later, undo.point.seq)[::-1])
+            }
             self._restarts = [each for each in found.values() if not self._skipped.covers(*each.name, False)]
             names = (each.name for each in self._restarts)
-            colliding = self._queues.colliding(server, undo.timeline.restarted, names, is_undo=is_undo)
+            colliding = self._queues.colliding(self._server, undo.timeline.restarted, names, is_undo=is_undo)
         self._for_branch = ForBranch(self._choice.patterns, colliding)
 
     def settle_conflicts(self, branches: Branches) -> None:
@@ -71,7 +72,7 @@ class Triage:
         if not self._undo.again:  # Safety: Workers may have run the jobs in the branch of an earlier choice.
             self._in_other_branches = branches.keys_in_others(self._for_branch.names)
         self._find_conflicts()
-        if self.preview.conflicts and self._choice.on_conflict is OnConflict.BRANCH:
+        if (self.preview.conflicts or self._choice.seen) and self._choice.on_conflict is OnConflict.BRANCH:
             self._send_all_to_branch()
         else:
             self.preview.stops = not all(map(self._choice.accepts, self.preview.conflicts.names()))
@@ -86,7 +87,7 @@ class Triage:
         preview.conflicts = conflicts = Conflicts([each for each in self._restarts if not self._is_away(*each.name)])
         self._check_data()
         if undo.affected.spares_queues:
-            conflicts.lookalikes = lookalikes(undo.point, undo.queue_seqs, self._later)
+            conflicts.lookalikes = lookalikes(undo.point, undo.affected.scope, undo.queue_seqs, self._later)
         if self._choice.on_conflict is OnConflict.WARN:  # Safety: Workers would drop these jobs at once.
             self._waiting = {each.queue for each in conflicts.without_data if each.is_cache}
 

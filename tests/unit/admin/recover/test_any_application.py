@@ -120,7 +120,7 @@ class Operator:
             advised = [[*self.random.choice(advised), "--yes"]]
         else:
             self.complaints += result.stderr * bool(result.exit_code)
-            self.has_accepted_repeats |= "Any jobs that workers took this way run again" in output
+            self.has_accepted_repeats |= "like the application's own removals" in output
             for words in map(shlex.split, re.findall("^  kvnode branch (.*)", output, re.MULTILINE)):
                 self.branches[words[-1]] = words
         self._pending[:0] = [each for each in advised if not ("--again" in each and each in self._done_again)]
@@ -139,8 +139,8 @@ class Operator:
             if is_tried or self.random.random() < 0.5:
                 return all_keys
             return [[*command, *(f"--to-branch={start}*" for start in starts)]]
-        if leave_out and self._keeps_mistake(leave_out[0]):
-            return leave_out
+        if harmless := [*filter(self._keeps_mistake, leave_out)]:
+            return harmless[:1]
         added = [seq for seq in self.mistake.seqs if both and seq in _undone(both[0]) and seq not in self.undone[-1]]
         if added and "--match" not in command:
             return both
@@ -206,7 +206,7 @@ def check_users(app, operator, clients):
 
 def check_sessions(app, operator, clients):
     for key, (token, seq) in app.sessions.items():
-        # The log does not say which client deleted a key, so a logout amid the mistake's deletions is undone too.
+        # A logout amid the mistake's deletions is undone too, if the log shows no other or the operator accepts that.
         if key not in app.unseen and not any(seq in undone for undone in operator.undone if token is None):
             live, *old = (client.get(key) for client in clients)
             assert live == token or (live is None and token in old) or operator.has_named(key), f"{key} is {live}"

@@ -23,6 +23,8 @@ from tests.support.cli.recovering import (
     seq_of,
 )
 from tests.support.cli.running import output_of
+from tests.support.cli.virtual_recovery import wait_until_ready
+from tests.support.small_cluster import Cluster
 
 ASKING = *UNDO, "--merge", *ASK
 WRITING = *UNDO, "--merge", "--on-conflict", "write"
@@ -237,6 +239,25 @@ def test_the_jobs_of_a_started_branch_are_not_written_after_another_choice(tools
     assert not client.exists("{shop}:queue")
 
 
+@pytest.mark.parametrize("choice", [WRITING, (*ASKING, "--to-branch", "*")], ids=["write", "another branch"])
+def test_the_branch_of_an_earlier_choice_is_withdrawn(client, choice):
+    restart_ids(client)
+    file, *_ = branch_in(recover(*ASKING, "--to-branch", "highest", "--to-branch", "user:*", code=1))
+    assert f"{file} is deleted" in recover(*choice, code=int(choice != WRITING))
+    assert len(saved("queues-*")) == (choice != WRITING)
+
+
+def test_a_counter_of_another_cluster_is_a_conflict_even_if_it_is_behind(tools, client):
+    sign_up(client, "old")
+    output_of("backup", "saved")
+    tools.cluster = Cluster("A", down="A")
+    tools.cluster.hosts["A"].life += 1  # In its first life, it would draw the same identity.
+    tools.cluster.start("A")
+    wait_until_ready(tools.cluster)
+    tools.client().set("highest", 5)
+    assert '"highest" was 1, and then 5' in recover("saved", "--other-cluster", "--yes", *ASK, code=2)
+
+
 # Ids and their data
 
 
@@ -265,7 +286,8 @@ def test_a_queue_is_not_parted_from_its_data(client, split):
 @pytest.mark.parametrize("starts_with_data", [False, True])
 def test_a_purge_in_two_entries_is_undone_as_a_whole(client, starts_with_data):
     add_jobs(client, IDS)
-    client.delete("{shop}:queue")
+    client.rename("{shop}:queue", "queue")
+    client.delete("queue")
     client.delete(*client.keys())
     for_queue, for_data = commands_in(recover())
     if starts_with_data:
@@ -361,9 +383,28 @@ def test_a_workers_step_amid_the_mistake_can_be_left_out(tools, client):
         client.pipeline(transaction=False).lrem("{shop}:queue", 1, id).delete(b"{shop}:job:" + id).execute()
         if id == b"20":
             work()
-    _, without, _ = commands_in(recover(*commands_in(recover())[-1], "--yes", code=2))
-    assert '\n  "{shop}:job:2"' in recover(*without, code=1)
+    _, without, *_ = commands_in(recover(*commands_in(recover())[-1], "--yes", code=2))
+    write, *_ = commands_in(recover(*without, code=2))  # The deletions of the jobs' data look like the worker's too.
+    assert '\n  "{shop}:job:2"' in recover(*write, code=1)
     assert client.lrange("{shop}:queue", 0, -1) == IDS[2:]
+
+
+def test_a_logout_just_after_a_purge_is_no_part_of_it(tools, client):
+    client.pipeline().rpush("app:mail:queue", *IDS).mset({f"app:session:{name}": "user" for name in "abc"}).execute()
+    client.hset("app:jobs:data", mapping=dict.fromkeys(IDS, "data"))
+    client.delete("app:session:a")
+    tools.sleep(10)
+    client.delete("app:mail:queue")
+    client.delete("app:session:b")
+    tools.sleep(10)
+    client.delete("app:session:c")
+    client.delete("app:jobs:data")
+    lines = lines_of(recover())
+    assert '1 key deleted: "app:mail:queue"; 30 elements removed from "app:mail:queue"' in lines
+    mixed = shlex.split(lines['2 keys deleted: "app:session:c", "app:jobs:data"'])
+    _, without, _ = commands_in(recover(*mixed, "--yes", code=2))
+    recover(*without)
+    assert client.keys() == [b"app:jobs:data"]
 
 
 def test_a_pause_that_returns_is_no_success(client):
