@@ -291,7 +291,7 @@ def test_a_purge_in_two_entries_is_undone_as_a_whole(client, starts_with_data):
     client.delete(*client.keys())
     for_queue, for_data = commands_in(recover())
     if starts_with_data:
-        assert "the ids of 30 keys have left a list" in recover(*for_data, "--yes", code=1)
+        assert 'the ids of 30 keys have left "queue"' in recover(*for_data, "--yes", code=1)
     else:
         _, for_queue = commands_in(recover(*for_queue, code=2))
     recover(*for_queue, "--yes")
