@@ -32,11 +32,6 @@ class ForBranch:
     def has(self, db: int, key: bytes) -> bool:
         return any(matches(key) for matches in self._matchers) or bool(queue_among(self.queues, db, key))
 
-    @property
-    def names(self) -> list[object]:
-        """What tells this branch from the others of the same mistake."""
-        return [*sorted(self.queues), *self.patterns]
-
 
 class Branches:
     """The files and directories of the branches for one job's mistake. `names` tell them from each other."""
@@ -47,7 +42,7 @@ class Branches:
     def _directory(self, kind: str, names: Sequence[object]) -> Path:
         """Return a branch's directory.
 
-        Safety: A narrower command names the same one, where no second branch can repeat the jobs."""
+        Safety: A repeated command names the same one, where no second branch can repeat the jobs."""
         return self._folder / f"{kind}-{short_digest(self._job.identity, self._seq, names)[:8]}"
 
     def keys_in_others(self, names: Sequence[object]) -> set[int]:

@@ -70,14 +70,19 @@ class Triage:
     def settle_conflicts(self, branches: Branches) -> None:
         """Find the conflicts that the operator's choice leaves, and save the keys that go to a branch."""
         if not self._undo.again:  # Safety: Workers may have run the jobs in the branch of an earlier choice.
-            self._in_other_branches = branches.keys_in_others(self._for_branch.names)
+            self._in_other_branches = branches.keys_in_others(self._branch_names())
         self._find_conflicts()
         if (self.preview.conflicts or self._choice.seen) and self._choice.on_conflict is OnConflict.BRANCH:
             self._send_all_to_branch()
         else:
             self.preview.stops = not all(map(self._choice.accepts, self.preview.conflicts.names()))
         if self._for_branch and (first := next(rows := self._branch_rows(), None)):
-            branches.save("queues", self._for_branch.names, chain([first], rows))
+            branches.save("queues", self._branch_names(), chain([first], rows))
+
+    def _branch_names(self) -> list[object]:
+        """Return what tells this branch from the others of its mistake. A narrower command shares that of BullMQ."""
+        queues, patterns, scope = sorted(self._for_branch.queues), self._for_branch.patterns, self._undo.affected.scope
+        return [*queues, *patterns, self._undo.point.option, scope.pattern, scope.db] if patterns else [*queues]
 
     def _find_conflicts(self) -> None:
         undo, preview = self._undo, self.preview

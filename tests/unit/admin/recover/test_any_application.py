@@ -76,8 +76,8 @@ class Mistake:
 class Operator:
     """Recognizes the listed lines of the mistake, and knows the application's keys."""
 
-    def __init__(self, application, mistake):
-        self.app, self.random, self.mistake = application, application.random, mistake
+    def __init__(self, application, mistake, stack):
+        self.app, self.random, self.mistake, self._stack = application, application.random, mistake, stack
         self.undone, self.branches, self._done_again = [], {}, []
         self.complaints = ""
         """What the commands that failed have printed after their previews."""
@@ -122,9 +122,11 @@ class Operator:
             self.complaints += result.stderr * bool(result.exit_code)
             self.has_accepted_repeats |= "like the application's own removals" in output
             for words in map(shlex.split, re.findall("^  kvnode branch (.*)", output, re.MULTILINE)):
-                self.branches[words[-1]] = words
+                if words[-1] not in self.branches:
+                    branch = self.app.tools.branch(*words, db=self.app.db, decode_responses=True)
+                    self.branches[words[-1]] = self._stack.enter_context(branch)
         self._pending[:0] = [each for each in advised if not ("--again" in each and each in self._done_again)]
-        self._done_again += advised
+        self._done_again += [command] * (result.exit_code != 2)
 
     def _choose(self, command, output, advised):
         app, offers = self.app, dict(zip(re.findall("^(If .*):$", output, re.MULTILINE), advised, strict=True))
@@ -174,15 +176,13 @@ def test_an_undo_is_right_or_says_what_is_left(monkeypatch, tmp_path, seed):
         app.takes_ids = random.random() < 0.7
         app.run(random.choice([0, 5, 30]), 5)
         tools.before_send = lambda: random.random() < 0.03 and app.step()
-        operator = Operator(app, mistake)
+        operator = Operator(app, mistake, stack)
         operator.undo()
         tools.before_send = lambda: None
         app.takes_ids = True
         app.run(20, 1)
 
-        clients = [app.client]
-        for words in operator.branches.values():
-            clients.append(stack.enter_context(tools.branch(*words, db=app.db, decode_responses=True)))
+        clients = [app.client, *operator.branches.values()]
         for client in clients:
             app.drain(client)
         check_jobs(app, operator)

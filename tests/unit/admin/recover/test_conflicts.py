@@ -247,6 +247,13 @@ def test_the_branch_of_an_earlier_choice_is_withdrawn(client, choice):
     assert len(saved("queues-*")) == (choice != WRITING)
 
 
+def test_each_part_of_a_mistake_gets_a_branch_of_its_own(tools, client):
+    restart_ids(client)
+    for pattern in "user:1", "other":
+        with tools.branch(*branch_in(recover(*UNDO, "--on-conflict=branch", "--match", pattern, code=1))) as branch:
+            assert branch.keys() == [pattern.encode()]
+
+
 def test_a_counter_of_another_cluster_is_a_conflict_even_if_it_is_behind(tools, client):
     sign_up(client, "old")
     output_of("backup", "saved")
