@@ -1,6 +1,6 @@
 """How the tools read a point in the past. A *place* keeps past data, and is what the help calls SOURCE.
 
-1. `open_place` turns the operator's argument into a Place. Without an argument, the place is the running cluster.
+1. `open_place` turns the operator's argument into a Place. Without one, the tool creates a RunningCluster.
 2. `Place.read` turns a Point (point.py) into a History (history.py): a state, the records after it, and `until_seq`.
    A time becomes the last seq that was logged by then (restore_point.py).
 3. `History.state_at(history.until_seq)` replays those records, for all keys or for some.

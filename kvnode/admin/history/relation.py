@@ -1,7 +1,8 @@
 """How two histories are compared: `relate(a, b)`, which takes an Outline of each.
 
-A cluster that is cloned or rolled back from snapshots keeps its id and its identity, but logs other records at the same
-seqs. Three things can show that:
+A cluster's id follows from its name and first members, and its identity is random. If either differs, the clusters do.
+A clone, or a cluster that is rolled back from snapshots, keeps both, but logs other records at the same seqs. Three
+things can show that:
 
 1. **Checksums.** Each record's checksum covers the previous one's. A history that has the last record of another has
    all of it. Only this proves that one continues the other, and it needs a log that reaches back to that record.
@@ -9,7 +10,8 @@ seqs. Three things can show that:
 3. **Claims.** An archiver has its cluster log one in each term, and they survive compaction
    (node/commands/archive_claims.py). A history that lacks a claim of a shorter one does not continue it.
 
-If the log is compacted and neither terms nor claims contradict, the relation is unknown.
+If the log is compacted and neither terms nor claims contradict, the relation is unknown. `backup` then keeps the
+file that it replaces, and `recover` warns.
 
     To compare                                  Use
     a backup, a data directory or an archive    outline_of(source), with what history/places.py has read

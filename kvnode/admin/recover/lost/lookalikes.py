@@ -13,7 +13,7 @@ from itertools import chain, takewhile
 from kvnode.admin.recover.finding.point import Later, RecoveryPoint
 from kvnode.admin.recover.finding.removals import BULK, REMOVING, Effects, removed_by
 from kvnode.admin.recover.finding.selection import Name, Scope, stem_of
-from kvnode.admin.recover.lost.scanning import entries_after
+from kvnode.admin.recover.lost.scanning import entries_after, mistake_times
 from kvnode.store.verbs import key_of, removed_count
 
 ROUTINE_MS = 600_000
@@ -40,10 +40,10 @@ def lookalikes(point: RecoveryPoint, scope: Scope, queues: dict[Name, set[int]],
                 examples.setdefault(habit, name)
     if not seqs:
         return {}
-    time_ms = point.time_ms()
+    times = mistake_times(point, ROUTINE_MS)
     found: defaultdict[Name, list[int]] = defaultdict(list)
     earlier = takewhile(lambda record: record.last_seq <= point.seq, point.source.records())
-    near = (each for each in chain(earlier, later()) if abs(each.time_ms - time_ms) < ROUTINE_MS)
+    near = (each for each in chain(earlier, later()) if each.time_ms in times)
     for seq, _, effects in entries_after(0, (each for each in near if REMOVING.search(each.raw))):
         for habit, _ in () if seq in undone else _habits(effects, queues):
             if habit in seqs:

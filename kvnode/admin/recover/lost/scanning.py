@@ -46,9 +46,9 @@ def until_gap(seq: int, records: Iterable[Record]) -> Iterator[Record]:
         yield record
 
 
-def mistake_times(point: RecoveryPoint) -> range:
-    """Return the cluster times at which a removal may belong to the mistake."""
+def mistake_times(point: RecoveryPoint, margin_ms: int = SAME_MISTAKE_MS) -> range:
+    """Return the cluster times of the undone entries, with a margin on both sides."""
     first = next(point.source.records_after(point.seq), None) if point.undone else None
     last_ms = point.time_ms()
     first_ms = min(first.time_ms, last_ms) if first else last_ms
-    return range(first_ms - SAME_MISTAKE_MS, last_ms + SAME_MISTAKE_MS)
+    return range(first_ms - margin_ms, last_ms + margin_ms)

@@ -341,6 +341,17 @@ def test_every_job_whose_id_was_dropped_is_named(client, is_after_preview):
     ]
 
 
+def test_an_evicted_job_whose_id_was_dropped_is_named(tools, client):
+    client.pipeline().set("job:1", "data").set("job:2", "data").rpush("queue", 1, 2).execute()
+    first_seq = seq_of(client) + 1
+    client.execute_command("CONFIG CLUSTERSET cache_keys job:* maxmemory 1")
+    tools.cluster.run_until(lambda: client.dbsize() == 1)
+    client.execute_command("CONFIG CLUSTERUNSET cache_keys maxmemory")
+    client.lpop("queue")
+    output = recover("--undo", f"{first_seq}-{seq_of(client)}", "--evicted", "--yes", code=1)
+    assert re.findall('^  "job:(.*)"$', output, re.MULTILINE) == ["1"]
+
+
 @pytest.mark.parametrize("tools", [COMPACTING], indirect=True)
 def test_a_gap_after_the_source_causes_a_warning(tools, client):
     client.pipeline().set("job:1", "data").zadd("later", {"1": 1}).execute()
