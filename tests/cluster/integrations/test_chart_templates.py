@@ -11,12 +11,13 @@ from typing import Any
 import pytest
 import yaml
 
-from kvnode.admin.kubernetes.pod_folders import VALUES, create
+from kvnode.admin.kubernetes.pod_folders import create
 from kvnode.config.members import MEMBERS_MAX
 from kvnode.versions import RELEASE
 from tests.support.cluster.deployments import DEPLOY
 
 pytestmark = pytest.mark.skipif(not shutil.which("helm"), reason="needs helm")
+VALUES = "operator/values.yaml"
 USUAL = f"-n kvnode -f {VALUES}"
 
 

@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.admin.kubernetes.pod_folders import ARCHIVER_FILES
 from tests.support.cluster.deployed_archive import ACCESS_PAGE
 from tests.support.cluster.deployments import DEPLOY, manual_commands
 from tests.support.cluster.harness import node_environment, program
+
+ARCHIVER_FILES = "archive.env", "archive.password", "ca.crt"
 
 
 def needs(*programs: str) -> pytest.MarkDecorator:

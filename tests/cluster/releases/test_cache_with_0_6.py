@@ -28,7 +28,8 @@ def test_older_tools_preview_a_cache_and_recover_the_keys_outside_it(single, tmp
         return subprocess.check_output(command, env=environment, stderr=subprocess.STDOUT, text=True)
 
     client = single.client("A")
-    client.pipeline().rpush("mail", "job").set("order", "paid").move("order", 1).execute()
+    client.rpush("mail", "job")
+    single.client("A", db=1).set("order", "paid")  # The older tool could not read the entry of a MOVE.
     assert 'can be lost: "mail"' in older("config", "set", "cache_databases", "0")
     for recover in older, lambda *arguments: output_of(*arguments, "--yes", *nodes(single)):
         client.flushall()
