@@ -134,7 +134,8 @@ class Operator:
             [each for text, each in offers.items() if words in text]
             for words in ("write anyway", "leave them out", "also undo", "all keys")
         )
-        if any(f"    {quoted(app.counter_key(kind).encode())}" in output for kind in ("job", "user")):
+        restarted = "".join(re.findall(r"^    .* was \d+, and then", output, re.MULTILINE))
+        if any(quoted(app.counter_key(kind).encode()) in restarted for kind in ("job", "user")):
             self.complaints += output * self._has_written  # The ids have restarted between two commands.
             starts = *map(app.key, ("job", "user", "payloads", "numbers", "todo", "later", "doing")), "highest_"
             is_tried = any(word.startswith("--to-branch") for word in command)
