@@ -108,7 +108,8 @@ class NamedKeys:
     def _names(self, db: int, key: bytes, fields: Iterable[bytes]) -> Iterator[tuple[bytes, Named]]:
         """Yield the ids that name a key or these fields of it."""
         ids = self._ids[db]
-        for id in ids.intersection(endings_of(key) + key.split(b":")):
+        # A word amid a name, such as `job`, is no id.
+        for id in ids.intersection(endings_of(key) + [part for part in key.split(b":") if not part.isalpha()]):
             yield id, Named(key, None)
         for id in ids.intersection(fields):
             yield id, Named(key, id)

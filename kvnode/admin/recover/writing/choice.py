@@ -11,6 +11,7 @@ from kvnode.admin.recover.finding.selection import Name
 from kvnode.admin.recover.folder import short_digest
 
 CONFLICTS_SHOWN = 20
+RESTART = "restart"
 _VARYING = re.compile(rb"[0-9a-f-]*[0-9][0-9a-f-]*")
 
 
@@ -37,13 +38,13 @@ class Choice:
     def accepts_all(self) -> bool:
         return self.on_conflict is OnConflict.WARN or (self.on_conflict is OnConflict.WRITE and self.seen is None)
 
-    def accepts(self, name: Name) -> bool:
-        """Return whether the recovery writes despite a conflict about a key.
+    def accepts(self, name: Name, kind: str = RESTART) -> bool:
+        """Return whether the recovery writes despite a conflict of some kind about a key.
 
         Safety: The ids of users may restart while the operator accepts the restart of some statistics."""
-        return self.accepts_all or (self.on_conflict is OnConflict.WRITE and shape_of(name) in (self.seen or ()))
+        return self.accepts_all or (self.on_conflict is OnConflict.WRITE and shape_of(name, kind) in (self.seen or ()))
 
 
-def shape_of(name: Name) -> str:
+def shape_of(name: Name, kind: str) -> str:
     """Return a digest that is the same for keys such as `views:7` and `views:8`."""
-    return short_digest(name[0], _VARYING.sub(b"", name[1]))
+    return short_digest(kind, name[0], _VARYING.sub(b"", name[1]))

@@ -18,6 +18,7 @@ from kvnode.admin.recover.finding.selection import Name
 from kvnode.admin.recover.lost.counters import Restart
 from kvnode.admin.recover.lost.named_keys import Named, NamedKeys
 from kvnode.admin.recover.values import Rows
+from kvnode.admin.recover.writing.choice import RESTART
 from kvnode.admin.recover.writing.for_branch import ForBranch
 from kvnode.node.cache.rules import CacheRules
 
@@ -45,8 +46,13 @@ class Conflicts:
     def __bool__(self) -> bool:
         return bool(self.restarts or self.without_data or self.lookalikes)
 
-    def names(self) -> list[Name]:
-        return [*(each.name for each in self.restarts), *(each.queue for each in self.without_data), *self.lookalikes]
+    def names(self) -> list[tuple[Name, str]]:
+        """Return the key and the kind of each conflict."""
+        return [
+            *((each.name, RESTART) for each in self.restarts),
+            *((each.queue, "without data") for each in self.without_data),
+            *((name, "lookalike") for name in self.lookalikes),
+        ]
 
 
 class DataCheck:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import chain
+from itertools import chain, starmap
 from operator import lt, ne
 from pathlib import Path
 
@@ -75,7 +75,7 @@ class Triage:
         if (self.preview.conflicts or self._choice.seen) and self._choice.on_conflict is OnConflict.BRANCH:
             self._send_all_to_branch()
         else:
-            self.preview.stops = not all(map(self._choice.accepts, self.preview.conflicts.names()))
+            self.preview.stops = not all(starmap(self._choice.accepts, self.preview.conflicts.names()))
         if self._for_branch and (first := next(rows := self._branch_rows(), None)):
             branches.save("queues", self._branch_names(), chain([first], rows))
 
@@ -105,7 +105,15 @@ class Triage:
             state = undo.point.source.state_at(undo.point.last_seq, place=self._work / "state")
             rows = (row for row in keys_in(key_entries(state.entries())) if row.type in (LIST, ZSET, SET))
         spared = Stages(rows, self._work / "spared").rows
-        check = DataCheck(self._server, self._rows_here, spared, self._for_branch, self._skipped)
+        # A branch also gets the keys that clients have deleted since.
+        deleted = {name for name in undo.deleted if self._for_branch.has(*name)}
+        rows = (row for row in undo.for_branch().lost(self._work / "branch") if row[:2] in deleted) if deleted else ()
+        revived = Stages(rows, self._work / "deleted").rows
+
+        def lost(*types: bytes) -> Iterator[StoredKey]:
+            return chain(self._rows_here(*types), revived(*types))
+
+        check = DataCheck(self._server, lost, spared, self._for_branch, self._skipped)
         check.add_to(self.preview.conflicts, undo.point)
 
     def _send_all_to_branch(self) -> None:

@@ -207,6 +207,14 @@ def test_accepting_statistics_does_not_accept_ids_that_restart_afterward(client)
     recover(*write)
 
 
+def test_accepting_missing_data_does_not_accept_a_restart_in_the_same_key(client):
+    client.pipeline().zadd("scores", {"7": 5}).set("player:7", "old").execute()
+    client.flushall()
+    (write,) = commands_in(recover(*ASKING, "--match", "scores", code=2))
+    client.zincrby("scores", 1, "7")
+    assert "1 counter has started again" in recover(*write, code=2)
+
+
 @pytest.mark.parametrize(("shape", "text"), [("string", "since the preview"), ("score", "may be mixed")])
 def test_ids_that_restart_after_the_preview_are_no_success(client, shape, text):
     sign_up(client, "old", shape)
@@ -303,6 +311,14 @@ def test_a_purge_in_two_entries_is_undone_as_a_whole(client, starts_with_data):
         _, for_queue = commands_in(recover(*for_queue, code=2))
     recover(*for_queue, "--yes")
     assert client.dbsize() == 31
+
+
+def test_a_queue_that_was_deleted_again_does_not_go_to_a_branch_without_its_data(client):
+    add_jobs(client, IDS)
+    client.delete("{shop}:queue")
+    seq = seq_of(client)
+    client.pipeline(transaction=False).rpush("{shop}:queue", "new").delete("{shop}:queue").execute()
+    assert '"{shop}:queue" names 30' in recover("--undo", seq, "--to-branch", "*", code=2)
 
 
 def test_a_few_equal_numbers_are_no_conflict(client):
