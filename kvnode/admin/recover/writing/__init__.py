@@ -1,11 +1,11 @@
-"""Decides where each lost key goes, and writes it.
+"""Chooses the destination of each lost key, and writes it.
 
 triage.py       sends each key to the plan, to a branch or nowhere
 stages.py       sorts the keys into the order of writing
 celery.py       leaves out the tasks of Celery that have finished since a flush
 conflicts.py    what the log cannot settle
 choice.py       what the operator has decided about that
-for_branch.py   saves the keys that go to a branch
+for_branch.py   saves the keys that are sent to a branch
 
 plan.py         compares the rest with the cluster (differences.py), and saves the steps
 writer.py       writes each step at most once

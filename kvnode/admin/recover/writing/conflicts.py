@@ -63,7 +63,7 @@ class DataCheck:
     def __init__(self, server: Server, lost: Rows, spared: Rows, for_branch: ForBranch, skipped: CacheRules) -> None:
         self._server, self._lost, self._spared = server, lost, spared
         self._for_branch, self._skipped = for_branch, skipped
-        # If keys go to a branch, sets count too, because their ids would name new records.
+        # If keys are sent to a branch, sets count too, because their ids would name new records.
         self._types = LIST, ZSET, *[SET] * bool(for_branch)
 
     def add_to(self, conflicts: Conflicts, point: RecoveryPoint) -> None:

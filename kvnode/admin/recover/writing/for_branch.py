@@ -20,7 +20,7 @@ from kvnode.store.glob import matcher
 
 
 class ForBranch:
-    """Selects the keys that go to a branch: those that match `patterns`, and those of BullMQ's `queues`."""
+    """Selects the keys that are sent to a branch: those that match `patterns`, and those of BullMQ's `queues`."""
 
     def __init__(self, patterns: Sequence[bytes], queues: set[Name]) -> None:
         self.patterns, self.queues = sorted(set(patterns)), queues

@@ -1,4 +1,4 @@
-"""Decides where each lost key goes: into the plan, to a branch, or nowhere. plan.py then looks at the live keys."""
+"""Assigns each lost key to the plan or to a branch, or skips it. plan.py then looks at the live keys."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class Triage:
         self._for_branch = ForBranch(self._choice.patterns, colliding)
 
     def settle_conflicts(self, branches: Branches) -> None:
-        """Find the conflicts that the operator's choice leaves, and save the keys that go to a branch."""
+        """Find the conflicts that the operator's choice leaves, and save the keys that are sent to a branch."""
         if not self._undo.again:  # Safety: Workers may have run the jobs in the branch of an earlier choice.
             self._in_other_branches = branches.keys_in_others(self._branch_names())
         self._find_conflicts()
