@@ -6,6 +6,7 @@ import shutil
 import socket
 import ssl
 import subprocess
+import time
 from contextlib import closing
 from itertools import count
 
@@ -13,6 +14,7 @@ import pytest
 import redis
 
 from kvnode.access.throttle import BURST
+from kvnode.runtime.http.routes import REUSE_S
 from tests.support.certificates import Authority
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HOST, Cluster, eventually, node_environment, program
@@ -85,6 +87,7 @@ def test_key_names_need_a_login_or_the_operators_consent_and_always_the_right_to
     client = admin(node)
     client.set("secret:1", 1), client.rpush("rq:queue:secret", "job"), client.brpop("secret-jobs", 0.01)
     eventually(lambda: client.execute_command("USAGE", 0), "the census ends")
+    time.sleep(REUSE_S)  # The node may still reuse a body from before the census.
     load_users(node, USERS + DEFAULT_OPEN)
     for headers in 3 * [SCRAPER, None, basic("default", "anything")]:  # A body is reused for a short time.
         assert shows_names(node, basic("admin", "admin-pw")) == (True, True)
