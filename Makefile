@@ -32,7 +32,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help run example-celery build wheel lint types types-macos sim torture costs bench lock clean programs libraries
 .PHONY: test test-unit test-smoke test-crash test-compiled test-system test-integrations test-timing coverage docs
 .PHONY: test-tools test-fault-matrix test-programs test-mutants check-mutants test-root test-sample test-costs test-all
-.PHONY: test-long test-deferred deferred-list redis-servers soak
+.PHONY: test-long test-machines test-deferred deferred-list redis-servers soak
 .DEFAULT_GOAL := help
 
 help:            ## list the targets
@@ -195,6 +195,9 @@ test-tools: $(BUILT) $(READY)  ## the checkers, the proxy, the mutant runner and
 test-fault-matrix: $(BUILT) $(READY)  ## every row of the fault matrix, in its full form
 	$(PYTEST) --full $(CLUSTERS) -m "not (timing or alone)" tests/fault_matrix tests/faults/test_io_errors.py
 	$(PYTEST) --full -m "timing or alone" tests/fault_matrix tests/faults/test_io_errors.py
+
+test-machines: $(READY)  ## the manual, power failures and Docker on emulated machines; needs root and QEMU
+	$(PYTEST) --suite machines tests/machines
 
 test-mutants: $(READY)  ## add each mutant's bug to a copy of the source and check that a test fails
 	$(BIN)/python -m tests.mutants --all

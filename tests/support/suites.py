@@ -14,6 +14,7 @@ class Suite:
 DETERMINISTIC = "deterministic"
 
 SUITES = {
+    "machines": Suite("boots virtual machines, and is collected only if it is asked for", ("tests/machines/",)),
     "timing": Suite("asserts an elapsed time or a rate, so it needs an idle machine"),
     "tools": Suite(
         "tests a checker, a proxy or another part of the test and benchmark tools",
