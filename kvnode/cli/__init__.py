@@ -11,6 +11,8 @@ Everything imported here delays the start of a node, so a command's module is im
 from __future__ import annotations
 
 import os
+import sys
+import traceback
 from collections import UserDict
 from importlib import import_module
 from typing import Any
@@ -19,11 +21,11 @@ import click
 
 from kvclient.cli.help_command import help_command
 from kvclient.cli.streams import standard_streams
-from kvclient.cli.terminal import echo
 from kvnode.admin.errors import Failure, Refusal
-from kvnode.cli.common import FAILED, REFUSED
+from kvnode.cli.common import FAILED, REFUSED, echo_error
 from kvnode.config.config import ConfigError
 from kvnode.runtime.installation import build_name
+from kvnode.runtime.journal import is_journal
 from kvnode.versions import RELEASE
 
 PACKAGES = {
@@ -62,6 +64,8 @@ class Group(click.Group):
     """The group of all commands, which handles their errors and output streams."""
 
     def main(self, *args: Any, **extra: Any) -> Any:
+        if is_journal():
+            sys.excepthook = lambda _, error, __: echo_error("".join(traceback.format_exception(error)).rstrip())
         with standard_streams("kvnode: "):
             return super().main(*args, **extra)
 
@@ -73,7 +77,11 @@ class Group(click.Group):
             message, code = f"bad configuration: {error}", REFUSED
         except Failure as error:
             message, code = str(error), REFUSED if isinstance(error, Refusal) else FAILED
-        echo(f"kvnode: {message}", err=True)
+        except click.ClickException as error:
+            if not is_journal():
+                raise
+            message, code = error.format_message(), error.exit_code
+        echo_error(f"kvnode: {message}")
         raise click.exceptions.Exit(code)
 
 

@@ -20,6 +20,7 @@ from kvclient.cli.terminal import echo
 from kvnode.admin.errors import Failure
 from kvnode.config.cache_settings import CACHE_SETTINGS
 from kvnode.config.config import DEFAULT_CLUSTER, MIB, SETTINGS, WITHOUT_EFFECT
+from kvnode.runtime.journal import with_priority
 
 FAILED = 1
 REFUSED = 2
@@ -30,7 +31,12 @@ INTERRUPTED = 130
 @cache
 def warn(text: str) -> None:
     """Print a warning once, even if the configuration that causes it is loaded repeatedly."""
-    echo(f"kvnode: warning: {text}", err=True)
+    echo(with_priority("warning", f"kvnode: warning: {text}"), err=True)
+
+
+def echo_error(text: str) -> None:
+    """Print why the command has failed."""
+    echo(with_priority("error", text), err=True)
 
 
 def ask_on_terminal(question: str, *, yes: bool = False) -> None:

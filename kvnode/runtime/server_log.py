@@ -28,6 +28,7 @@ if sys.modules["rich"] is None:
 from kvnode.config.settings import LOG_LEVELS  # noqa: E402
 from kvnode.node.monitoring.reports.timeline import Timeline  # noqa: E402
 from kvnode.runtime.installation import build_name  # noqa: E402
+from kvnode.runtime.journal import with_priority  # noqa: E402
 from kvnode.versions import RELEASE  # noqa: E402
 
 LINES_MAX = 10_000
@@ -61,7 +62,7 @@ def make_logger(node_id: str, level: str, log_format: str) -> Any:
             describe_installation,
             structlog.processors.TimeStamper(fmt="%H:%M:%S" if is_text else "iso", utc=not is_text),
             _escape,
-            renderer,
+            lambda logger, level, event: with_priority(level, renderer(logger, level, event)),
         ],
         wrapper_class=structlog.make_filtering_bound_logger("debug"),
         logger_factory=structlog.PrintLoggerFactory(_lines),  # type: ignore[arg-type]
@@ -111,7 +112,7 @@ class TimelineLogger:
 
 def log_traceback(error: BaseException) -> None:
     """Write the traceback of `error` to the server log. Call this after logging the error itself."""
-    _lines.write("".join(traceback.format_exception(error)))
+    _lines.write(with_priority("error", "".join(traceback.format_exception(error))))
 
 
 class _Lines:
@@ -141,7 +142,8 @@ class _Lines:
         while (text := self._lines.get()) is not None:
             dropped = self._dropped
             if dropped:
-                text = f"({dropped} log lines were dropped: stderr was blocked or could not be written)\n{text}"
+                note = f"({dropped} log lines were dropped: stderr was blocked or could not be written)\n"
+                text = with_priority("warning", note) + text
             try:
                 file.write(text)
                 file.flush()

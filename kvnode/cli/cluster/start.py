@@ -16,7 +16,7 @@ import click
 
 from kvclient.cli.terminal import echo
 from kvnode.admin.errors import Refusal
-from kvnode.cli.common import cluster_option, config_option, ignore_sighup_as_service, setting_options, warn
+from kvnode.cli.common import cluster_option, config_option, echo_error, ignore_sighup_as_service, setting_options, warn
 from kvnode.config import single_node
 from kvnode.config.config import Config, config_file, load
 from kvnode.config.redis_conf import RedisConfError
@@ -98,13 +98,13 @@ def _serve(config: Config, options: dict[str, str | None], file: Path | None) ->
         code = serve(config, origin, lambda: _announce(config))
     except StartError as error:
         code = error.exit_code
-        echo(f"kvnode: {_explain(error, config)}", err=True)
+        echo_error(f"kvnode: {_explain(error, config)}")
     except (MemoryError, OSError, RuntimeError) as error:  # The server log is not set up yet.
         advice = resource_limit_advice(error)
         if not advice:
             raise
         code = 1
-        echo(f"kvnode: {advice}", err=True)
+        echo_error(f"kvnode: {advice}")
     close_log()
     os._exit(code)  # See `serve`.
 

@@ -18,6 +18,7 @@ from kvnode.cli.connecting import Connect
 from kvnode.cli.finding import cluster_options, find_addresses
 from kvnode.cli.progress import REPORTER, StderrReporter
 from kvnode.config.parsing import clean
+from kvnode.runtime.journal import with_priority
 
 SECONDS = {"s|secs?|seconds?": 1, "mins?|minutes?": 60, "h|hours?": 3600, "d|days?": 86_400, "w|weeks?": 604_800}
 """A bare `m` is refused: somebody who meant months would lose nearly all history."""
@@ -33,11 +34,11 @@ def duration_ms(text: str) -> int:
 class LogReporter(StderrReporter):
     """Adds the time to each line, and repeats a warning if its cause returns."""
 
-    def note(self, text: str) -> None:
-        echo(f"{moment(time.time_ns() // 1_000_000)} {text}", err=True)
+    def note(self, text: str, level: str = "info") -> None:
+        echo(with_priority(level, f"{moment(time.time_ns() // 1_000_000)} {text}"), err=True)
 
     def warn(self, text: str) -> None:
-        self.note(f"warning: {text}")
+        self.note(f"warning: {text}", "warning")
 
 
 @click.command(short_help="Copy the log continuously to a directory or a bucket.")
