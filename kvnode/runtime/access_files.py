@@ -27,6 +27,7 @@ from kvnode.config.settings import ACCESS_SETTINGS
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.disk.opening import StartError
 from kvnode.runtime.tls.contexts import Tls, TlsError, load_tls
+from kvnode.runtime.tls.waiting import load_tls_when_valid
 
 POLL_S: Final = 0.4
 """A change takes effect after two polls."""
@@ -91,7 +92,7 @@ class AccessFiles:
         self._loaded = self._polled = self._signatures()
         try:
             self.access = Access(self._read_users(config), self._reload_users_now, self._fields)
-            self.tls = load_tls(config)
+            self.tls = load_tls_when_valid(config)
         except (AclError, TlsError) as error:
             raise StartError(str(error)) from None
         self._has_started = True

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from kvnode.config.config import Config
 from kvnode.config.members import MEMBER_URI
-from kvnode.runtime.tls.files import KeyPair, TlsError, read_certificates
+from kvnode.runtime.tls.files import KeyPair, NotYetValidError, TlsError, read_certificates
 from kvnode.runtime.tls.renewals import Holder, Periods, holder_of, periods_of, renewed_until
 
 __all__ = ["PeerCertificate", "Tls", "TlsError", "format_time", "load_tls", "peer_client_context", "uris_of"]
@@ -186,7 +186,9 @@ def _verify_own_certificate(config: Config, accepting: ssl.SSLContext, dialing: 
         if time.time() > end_s:
             raise TlsError(f"{cannot}: {what} expired on {format_time(end_s)}")
         if time.time() < start_s:
-            raise TlsError(f"{cannot}: {what} is not valid until {format_time(start_s)}; check this machine's clock")
+            raise NotYetValidError(
+                f"{cannot}: {what} is not valid until {format_time(start_s)}; check this machine's clock"
+            )
     return chain
 
 

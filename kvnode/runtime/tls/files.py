@@ -19,6 +19,10 @@ class TlsError(ValueError):
     """The TLS files cannot be used. The message names the file and the cause."""
 
 
+class NotYetValidError(TlsError):
+    """The clock is before the start of the node's certificate, or of its CA's."""
+
+
 class KeyPair:
     """A certificate chain and its key. The files are read once, so that all contexts get the same ones."""
 
