@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import tomlkit
@@ -37,7 +38,11 @@ def begin(cluster: LiveCluster, root: Path | None) -> str:
     change(cluster, "CLUSTERSET", [HOLD, str(version)])
     if (now := cluster.state().view.cluster_version) > version:
         raise Failure(f"the cluster version has just risen from {version} to {now}; run `kvnode upgrade finish`")
-    return f"The cluster version is held at {version}.\n{_NEXT}"
+    held = f"The cluster version is held at {version}."
+    with suppress(Failure):  # The hold does not need the folders, which may be read-only.
+        if root and Layout(root).push_script.exists() and push_script.install(root):
+            held += f"\nUpdated push.sh. Run it to update the servers' units:\n  {push_command(root)}"
+    return f"{held}\n{_NEXT}"
 
 
 def _begin_in_files(state: LeaderState, root: Path | None) -> str:

@@ -165,7 +165,7 @@ def write_folders(
     refuse_existing([each.path for each in folders])
     for config in configs:
         _refuse_used_directory(config)
-    write_files(files | ({} if entry else push_script.missing_files(out, configs[0].data)))
+    write_files(files | ({} if entry else push_script.missing_files(out)))
 
 
 def write_chart_values(out: Path, namespace: str, image: str) -> None:

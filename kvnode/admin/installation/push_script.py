@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import tomllib
 from contextlib import suppress
 from hashlib import sha256
 from importlib.resources import files
@@ -19,17 +18,17 @@ from kvnode.config.parsing import decode_file
 _COPY_USERS: Final = 'for folder in node-*; do cp operator/users.acl "$folder"; done'
 _COPY_FOLDER: Final = r"rsync -ac --chown=kvnode:kvnode (node-\S+)/ root@(\S+):/etc/kvnode"
 """The lines of the script in the manual of release 0.4.0."""
-_RELEASED: Final = "7741349494a63a010d8c014acf9ac13e6ce02663d1370e0eac37f339280a583c"
-"""The SHA-256 of the script of release 0.5.0."""
+_RELEASED: Final = (
+    "7741349494a63a010d8c014acf9ac13e6ce02663d1370e0eac37f339280a583c",
+    "9fc07588e57f565a14559df01cd00b51c60fc5e4266b395ea55537ce1fa8585e",
+)
+"""The SHA-256 of the scripts of the releases 0.5.0 and 0.6.0."""
 
 
-def missing_files(root: Path, data: Path) -> dict[Path, bytes]:
-    """Return the script and the unit, unless they exist. `data` is any member's data directory."""
-    layout, unit = Layout(root), _template(UNIT)
-    if data.is_absolute() and not data.is_relative_to("/var/lib/kvnode"):
-        parent = data.parent if data.parent.name else data
-        unit = unit.replace(b"\nUMask=", b'\nReadWritePaths="%s"\nUMask=' % os.fsencode(parent))
-    wanted = {layout.push_script: _template(PUSH_SCRIPT), layout.unit: unit}
+def missing_files(root: Path) -> dict[Path, bytes]:
+    """Return the script and the unit, unless they exist."""
+    layout = Layout(root)
+    wanted = {layout.push_script: _template(PUSH_SCRIPT), layout.unit: _template(UNIT)}
     return {path: text for path, text in wanted.items() if not os.path.lexists(path)}
 
 
@@ -41,7 +40,7 @@ def install(root: Path) -> list[Path]:
         return []
     if script.exists() and not (_is_released(script) or _is_from_old_manual(script)):
         return []
-    new = missing_files(root, _data_directory(root)) | {script: _template(PUSH_SCRIPT)}
+    new = missing_files(root) | {script: _template(PUSH_SCRIPT)}
     write_files(new, replace=[script])
     return list(new)
 
@@ -57,7 +56,7 @@ def _template(name: str) -> bytes:
 
 def _is_released(script: Path) -> bool:
     with suppress(OSError):
-        return sha256(script.read_bytes()).hexdigest() == _RELEASED
+        return sha256(script.read_bytes()).hexdigest() in _RELEASED
     return False
 
 
@@ -75,11 +74,3 @@ def _is_from_old_manual(script: Path) -> bool:
 
 def _is_own_host(folder: Path, host: str) -> bool:
     return not folder.exists() or NodeFolder(folder).load().me.host == host
-
-
-def _data_directory(root: Path) -> Path:
-    """Return a member's data directory as its file spells it. `load` would expand ~ for the user on this machine."""
-    for folder in Layout(root).nodes():
-        with suppress(OSError, ValueError):
-            return Path(str(tomllib.loads(decode_file(folder.config.read_bytes())).get("data", "")))
-    return Path()

@@ -1,6 +1,7 @@
 """The push.sh of `kvnode init`, against the stand-ins in servers.py."""
 
 import os
+import re
 import shutil
 import subprocess
 
@@ -9,8 +10,9 @@ import pytest
 from tests.support.cli.running import output_of
 from tests.support.cli.small_logs import make
 from tests.support.cli.virtual_tools import VirtualTools
+from tests.support.cluster.harness import ROOT
 from tests.support.cluster.servers import install_ssh, set_server
-from tests.support.small_cluster import Cluster
+from tests.support.small_cluster import Cluster, led_by
 
 HOSTS = {"A": "a.test", "AA": "fd00::2", "C.1": "c.test"}
 
@@ -36,6 +38,25 @@ def files(folder):
     return {path.name: (path.is_file() and path.read_bytes(), path.stat().st_mode) for path in folder.rglob("*")}
 
 
+def drop_in(server):
+    return (server / "kvnode.service.d/data.conf").read_text()
+
+
+def given_to_kvnode(server):
+    """The paths that were passed to chown without -R."""
+    return re.findall(r"(?m)^kvnode:kvnode (.*)", (server / "chown").read_text())
+
+
+def with_volume(tmp_path, name="volume"):
+    """Return the folders, the server and the mount point of a member whose volume is in fstab, but not mounted."""
+    (volume := tmp_path / name).mkdir()
+    output_of("init", "--cluster", "A=a.test:3000", "--out", tmp_path / "folders", "--data", volume)
+    install_ssh(tmp_path)
+    server = set_server(tmp_path, "a.test", tmp_path / "A")
+    (server / "fstab").write_text(f"{volume}\n")
+    return tmp_path / "folders", server, volume
+
+
 @pytest.mark.parametrize("shell", ["sh", "bash"])
 def test_each_server_is_set_up_once_and_gets_only_its_folder(root, tmp_path, shell):
     (root / "node-A/more").mkdir()
@@ -44,12 +65,69 @@ def test_each_server_is_set_up_once_and_gets_only_its_folder(root, tmp_path, she
     for id, host in HOSTS.items():
         assert files(tmp_path / id) == files(root / f"node-{id}")
         unit = tmp_path / "servers" / host / "kvnode.service"
-        assert f'ReadWritePaths="{tmp_path}/srv/my data"' in unit.read_text()
+        assert f'ReadWritePaths="{tmp_path}/srv/my data"' in drop_in(unit.parent)
     assert (tmp_path / "srv/my data").is_dir()
     assert (tmp_path / "srv").stat().st_mode & 0o001
     unit.write_text("edited")
     push(root, shell=shell)
     assert unit.read_text() == "edited"
+
+
+def test_a_volume_is_given_to_the_node_only_while_it_is_mounted(tmp_path):
+    root, server, volume = with_volume(tmp_path)
+    assert f"{volume} is not mounted on a.test" in push(root, code=1)
+    assert files(tmp_path / "A") == files(root / "node-A")  # A missing disk does not delay new credentials.
+    assert (given_to_kvnode(server), list(volume.iterdir())) == ([f"{tmp_path}/A"], [])
+    shutil.copy(server / "fstab", server / "mounted")
+    (volume / "lost+found").mkdir()
+    push(root)
+    assert str(volume) in given_to_kvnode(server)
+    assert (server / "systemctl").read_text() == "daemon-reload\n"
+
+
+def test_a_volume_with_other_files_keeps_its_owner(tmp_path):
+    root, server, volume = with_volume(tmp_path)
+    shutil.copy(server / "fstab", server / "mounted")
+    (volume / "postgres").mkdir()
+    push(root)
+    assert given_to_kvnode(server) == [f"{volume}/A", f"{tmp_path}/A"]
+    assert (volume / "A").is_dir()
+
+
+def test_a_later_push_creates_nothing_on_the_root_file_system(root, tmp_path):
+    push(root)
+    (tmp_path / "srv/my data").rmdir()  # As if a script had mounted a volume at srv, which is gone now.
+    push(root)
+    assert list((tmp_path / "srv").iterdir()) == []
+
+
+@pytest.mark.parametrize("name", ["plain", "my 50%data", 'it\'s "$HOME" a\\b #1'])
+def test_a_server_with_the_unit_of_0_6_0_learns_to_wait_for_its_volume(tmp_path, name):
+    root, server, volume = with_volume(tmp_path, name)
+    shutil.copy(server / "fstab", server / "mounted")
+    unit, text = server / "kvnode.service", "[Service]\nExecStart=/bin/true\nReadWritePaths=/mine\n"
+    unit.write_text(f'{text}ReadWritePaths="{volume}"\n')
+    push(root)
+    assert (unit.read_text(), (server / "systemctl").read_text()) == (text, "daemon-reload\n")
+    if not shutil.which("systemd-analyze"):
+        pytest.skip("needs systemd-analyze")
+    environment = os.environ | {"SYSTEMD_LOG_LEVEL": "debug"}
+    loaded = subprocess.run(["systemd-analyze", "verify", unit], env=environment, capture_output=True, text=True).stdout
+    assert f"RequiresMountsFor: {volume}/A (origin-file)" in loaded
+    assert f"ReadWritePaths: /mine {volume}\n" in loaded
+
+
+def test_upgrade_begin_replaces_the_script_of_0_6_0_unless_it_was_edited(root, monkeypatch):
+    show = ["git", "show", "8c8afb44:kvnode/admin/security/templates/push.sh"]
+    if (released := subprocess.run(show, cwd=ROOT, capture_output=True)).returncode:
+        pytest.skip("needs the history of the repository")
+    script, current = root / "push.sh", (root / "push.sh").read_bytes()
+    script.write_bytes(released.stdout + b"# mine\n")
+    tools, begin = VirtualTools(monkeypatch, led_by("A")), f"upgrade begin --folders '{root}'"
+    assert "push.sh" not in tools.run(begin)
+    script.write_bytes(released.stdout)
+    assert "Updated push.sh" in tools.run(begin)
+    assert script.read_bytes() == current
 
 
 def test_only_changed_files_are_replaced_and_never_in_place(root, tmp_path):

@@ -15,8 +15,14 @@ PATH="$servers/bin:$PATH" exec sh -c "$command"
 _ON_SERVER = {
     "id": 'test -e "$SERVER/user"',
     "useradd": 'set -C; echo "$@" > "$SERVER/user"',
-    "chown": "id kvnode",
-    "systemctl": 'case $1 in cat) test -e "$SERVER/$2.service";; is-active) test -e "$SERVER/active";; esac',
+    "chown": 'id kvnode && printf "%s\\n" "$*" >> "$SERVER/chown"',
+    "systemctl": """case $* in
+"cat /"*) grep -qsxF "$2" "$SERVER/fstab";;
+"is-active --quiet /"*) grep -qsxF "$3" "$SERVER/mounted";;
+cat*) test -e "$SERVER/$2.service";;
+is-active*) test -e "$SERVER/active";;
+*) echo "$@" >> "$SERVER/systemctl";;
+esac""",
 }
 
 

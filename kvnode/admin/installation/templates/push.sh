@@ -1,6 +1,7 @@
 #!/bin/sh
 # Copies the node folders to their servers: sh push.sh [ID...]
 # Each server is the host in its folder's kvnode.toml. A new one also gets the user kvnode and the systemd unit.
+# The drop-in data.conf makes the unit wait for the volume of the data directory, and lets the node write there.
 # Nothing is started or deleted. Running nodes reload their users and certificates.
 set -u
 CDPATH='' cd -- "$(dirname -- "$0")" || exit
@@ -10,7 +11,7 @@ remote() {
   ssh -o ConnectTimeout=10 -o ServerAliveInterval=10 "root@$1" "$2"
 }
 
-# This runs on the server, with the member's id as $1, its host as $2 and the files on its standard input.
+# This runs on the server, with the member's id, host and data directory as arguments, and the files as its input.
 receive='
 umask 077
 if [ -e /etc/kvnode/kvnode.toml ] && systemctl is-active --quiet kvnode &&
@@ -24,25 +25,60 @@ new=$(mktemp -d /etc/kvnode/.push.XXXXXX)
 trap "rm -rf $new" EXIT
 cd "$new"
 tar -xof -
-if ! systemctl cat kvnode >/dev/null 2>&1; then
-  data=$(sed -n "s/^ReadWritePaths=\"\(.*\)\"$/\1/p" kvnode.service)
-  if [ -n "$data" ] && [ ! -e "$data" ]; then
-    install -d -m 700 "$data"
-    chown kvnode:kvnode "$data"
+unit=/etc/systemd/system/kvnode.service
+is_new=
+systemctl cat kvnode >/dev/null 2>&1 || { install -m 644 kvnode.service $unit && is_new=1; }
+reload=$is_new
+quoted() { printf "\"%s\"" "$(printf "%s\n" "$1" | sed "s/[\"\\]/\\\\&/g; s/%/%%/g")"; }
+if [ -n "$3" ]; then
+  data=$(readlink -m "$3" 2>/dev/null || printf %s "$3")
+  parent=$(dirname "$data")
+  [ "$parent" != / ] || parent=$data
+  printf "# push.sh writes this file.\n[Unit]\nRequiresMountsFor=%s\n" "$(quoted "$data")" >data.conf
+  case $data/ in /var/lib/kvnode/*) ;; *) printf "[Service]\nReadWritePaths=%s\n" "$(quoted "$parent")" >>data.conf ;; esac
+  if ! cmp -s data.conf $unit.d/data.conf; then
+    install -d -m 755 $unit.d
+    install -m 644 data.conf $unit.d
+    reload=1
   fi
-  install -m 644 kvnode.service /etc/systemd/system
-  systemctl daemon-reload
+  # Releases up to 0.6.0 put this line into the unit, and did not escape the path.
+  old="ReadWritePaths=\"$(dirname "$3")\""
+  if grep -qsxF "$old" $unit; then
+    grep -vxF "$old" $unit >kvnode.service
+    install -m 644 kvnode.service $unit
+    reload=1
+  fi
+fi
+[ -z "$reload" ] || systemctl daemon-reload
+code=0
+is_unused() { ! ls -A "$1" 2>/dev/null | grep -qvx lost+found; }
+if [ -n "$3" ] && is_unused "$data"; then
+  path=$data volume=
+  until [ "$path" = / ]; do
+    if systemctl is-active --quiet "$path"; then
+      volume=$path
+    elif systemctl cat "$path" >/dev/null 2>&1; then
+      echo "$path is not mounted on $2, so the data directory was not set up." >&2
+      code=12
+    fi
+    path=$(dirname "$path")
+  done
+  # Safety: On the root file system, an empty directory may be a mount point that systemd does not know.
+  if [ $code = 0 ] && [ -n "$is_new$volume" ]; then
+    if is_unused "$parent"; then own=$parent; else own=$data; fi
+    [ -d "$own" ] || install -d -m 700 "$own"
+    chown kvnode:kvnode "$own"
+  fi
 fi
 cd "node-$1"
 # A restore must change the cluster name together with the data. Otherwise the node could not start again.
 name_in() { sed -nE "s/^ *cluster_name *= *.([A-Za-z0-9_.-]*).*/\1/p" "$1"; }
 now=/etc/kvnode/kvnode.toml
-code=0
 if [ -e $now ] && grep -Eq "^ *id *= *.$1[^A-Za-z0-9_.-]" $now && grep -qwF -- "$2" $now &&
   [ "$(name_in $now)" != "$(name_in kvnode.toml)" ]; then
   [ ! -e "kvnode.toml.before-$(name_in kvnode.toml)" ] || code=10
   [ ! -e "$now.before-$(name_in $now)" ] || [ -e "kvnode.toml.before-$(name_in $now)" ] || code=11
-  [ $code = 0 ] || rm -f kvnode.toml kvnode.toml.*
+  case $code in 10 | 11) rm -f kvnode.toml kvnode.toml.* ;; esac
 fi
 chown -R kvnode:kvnode .
 chown kvnode:kvnode /etc/kvnode
@@ -63,6 +99,12 @@ host_of() {
   sed -E "s/#.*//; s/[\"' 	]//g; s/^[^A-Za-z0-9]*cluster[=.][{]?//" "node-$1/kvnode.toml" | tr ',' '\n' |
     awk -F= -v id="$1" '$1 "" == id { print $2 }' |
     sed -nE 's/^(\[([^]]+)\]|([^:]+)):[0-9].*/\2\3/p' | head -n 1
+}
+
+# Prints the data directory of the member $1 if it is an absolute path, escaped for use between single quotes.
+data_of() {
+  sed -nE -e "s/^ *data *= *'(\/[^']*)'.*/\1/p" -e '/^ *data *= *"(\/([^"\\]|\\.)*)".*/{s//\1/;s/\\(.)/\1/g;p;}' \
+    "node-$1/kvnode.toml" | sed "s/'/'\\\\''/g"
 }
 
 # The tar of macOS would add each file's extended attributes, which arrive as warnings and ._ files.
@@ -93,7 +135,7 @@ for id; do
   elif [ "$users" -nt operator/users.acl ] && ! cmp -s operator/users.acl "$users"; then
     fail "$users is newer than operator/users.acl; copy the right one over the other"
   elif cp -p operator/users.acl "$users" && cat kvnode.service "node-$id"/node.* >/dev/null &&
-    pack kvnode.service "node-$id" | remote "$host" "sh -euc '$receive' sh $id '$host'"; then
+    pack kvnode.service "node-$id" | remote "$host" "sh -euc '$receive' sh $id '$host' '$(data_of "$id")'"; then
     echo "Copied node-$id to $host."
   else
     case $? in
@@ -101,6 +143,7 @@ for id; do
       "not had. Restore the server, or cancel with: kvnode restore --undo" >&2 ;;
     11) echo "node-$id is from before a restore that $host has had, so kvnode.toml was not copied. Use the current" \
       "folders, undo the restore on that server too, or delete its kvnode.toml to reuse it." >&2 && code=1 ;;
+    12) echo "Copied node-$id to $host. Mount the volume there, and then run: sh push.sh $id" >&2 && code=1 ;;
     *) fail "see the error above, and then run: sh push.sh $id" ;;
     esac
   fi
