@@ -16,6 +16,9 @@ from kvnode.admin.cluster.retrying import Retrier
 from kvnode.admin.cluster.survey import Seed, Survey
 from kvnode.admin.errors import Failure, Refusal
 
+_NOT_COMMITTING = ("the leader ", "nothing has been committed")
+"""How INFO's `why_no_writes` starts while the leader waits for its first commit, for a quorum or for the disks."""
+
 
 @dataclass(frozen=True, slots=True)
 class Overview:
@@ -54,10 +57,17 @@ class Overview:
         return not any(each.info.node or each.is_denied or each.is_stranger for each in self.view.answers)
 
     @property
-    def is_ready(self) -> bool:
+    def are_all_ok(self) -> bool:
         """Whether there is a leader, and every member that was asked is up and `ok`."""
         view = self.view
         return bool(self.leader) and all(each.is_up and not view.state_of(each) for each in view.answers)
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether all members are `ok` and the leader commits. A pause or a full memory may still refuse writes."""
+        node = self.view.best_informed
+        has_committed = node is not None and node.info.commit_seq > 0
+        return self.are_all_ok and has_committed and not self.why_no_writes.startswith(_NOT_COMMITTING)
 
     @property
     def why_no_writes(self) -> str:

@@ -28,7 +28,7 @@ from kvnode.cli.finding import find_overview, members_option, sourced_root
 @click.option("--writes", "wants_writes", is_flag=True, help="Also exit with 1 if the cluster refuses writes.")
 @click.option("--strict", is_flag=True, help="Also exit with 1 on any warning or if a member is down.")
 @click.option("--wait", "wait_s", type=click.IntRange(0, 86_400), metavar="SECONDS",
-              help="First wait up to this long until there is a leader and every member is ok.")  # fmt: skip
+              help="First wait up to this long until every member is ok and the leader commits.")  # fmt: skip
 @click.option("--timeout", type=click.FloatRange(0.01, 60), default=1.0, show_default=True, metavar="SECONDS",
               help="Time to wait for each node.")  # fmt: skip
 @connection_options
@@ -56,7 +56,7 @@ def status(
     Exit codes:
       0  the cluster has a leader
       1  there is no leader, a node belongs to another cluster,
-         (with --wait) a member is still not ok,
+         (with --wait) a member is still not ok or the leader does not commit,
          (with --writes) writes are refused, or (with --strict) anything is wrong
       2  invalid usage or configuration, or no member granted access
     """
@@ -81,6 +81,7 @@ def status(
     if report.overview.is_denied:
         sys.exit(REFUSED)
     if wait_s is not None and not overview.is_ready:
-        raise Failure(f"the members are not all ok after {wait_s} s")
+        problem = "the leader does not commit" if overview.are_all_ok else "the members are not all ok"
+        raise Failure(f"{problem} after {wait_s} s")
     is_well = report.is_flawless() if strict else report.is_healthy(needs_writes=wants_writes)
     sys.exit(0 if is_well else 1)
