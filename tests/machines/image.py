@@ -4,7 +4,7 @@
 | /root/kvnode | The checkout, with its uncommitted changes |
 | /opt/kvnode | The pure build, installed by the commands of THREE_MACHINES.md |
 | /srv/wheels | The wheels of requirements.lock. pip uses no other source. |
-| /srv/base.tar, /srv/debs | A root file system with Python for `docker import`, and redis-tools for it |
+| /srv/base.tar | A root file system for `docker import`, with Python, pip and an apt source for redis-tools |
 """
 
 import fcntl

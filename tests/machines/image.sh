@@ -10,12 +10,23 @@ debootstrap --variant=minbase --include=python3-venv,ca-certificates bookworm "$
   "${mirror:?apt knows no Debian mirror; run apt-get update}"
 cp /etc/resolv.conf /etc/hosts "$root/etc/"
 
-# `docker import` turns base.tar into a stand-in for a Python image. debs/ has what redis-tools needs on top of it.
-tar -C "$root" -cf "$root/srv/base.tar" --exclude=./srv/base.tar --exclude='./dev/*' --exclude='./var/cache/apt/*' \
-  --exclude='./var/lib/apt/lists/*' --exclude='./usr/share/'{doc,info,locale,man}'/*' .
-mkdir -p "$root/srv/debs/partial"
-inside apt-get install -y --no-install-recommends --download-only -o Dir::Cache::archives=/srv/debs redis-tools
-rm -r "$root"/srv/debs/{partial,lock}
+printf '[global]\nno-index = true\nfind-links = /srv/wheels\ndisable-pip-version-check = true\n' | write /etc/pip.conf
+
+# `docker import` turns base.tar into a stand-in for a Python image. Its apt finds only redis-tools, in /srv/debs.
+base=$root/base
+mkdir -p "$base/srv/debs/partial"
+tar -C "$root" -c --exclude=./base --exclude='./dev/*' --exclude='./var/cache/apt/*' --exclude='./var/lib/apt/lists/*' \
+  --exclude='./usr/share/'{doc,info,locale,man}'/*' . | tar -C "$base" -x
+inside apt-get install -y --no-install-recommends --download-only -o Dir::Cache::archives=/base/srv/debs redis-tools
+rm -r "$base"/srv/debs/{partial,lock} "$base"/etc/{resolv.conf,hosts}
+for deb in "$base"/srv/debs/*.deb; do
+  dpkg-deb --field "$deb"
+  printf 'Filename: ./%s\nSize: %s\n\n' "${deb##*/}" "$(stat -c %s "$deb")"
+done | write /base/srv/debs/Packages
+echo 'deb [trusted=yes] file:/srv/debs ./' > "$base/etc/apt/sources.list"
+inside chroot /base python3 -m venv /usr/local  # This adds `python` and pip.
+tar -C "$base" -cf "$root/srv/base.tar" .
+rm -r "$base"
 
 printf '#!/bin/sh\nexit 101\n' | write /usr/sbin/policy-rc.d 755  # No service may start on the host.
 echo MODULES=list | write /etc/initramfs-tools/conf.d/small
@@ -44,4 +55,3 @@ echo guest > "$root/etc/hostname"
 echo KexAlgorithms curve25519-sha256 | write /etc/ssh/sshd_config.d/fast.conf  # The default takes seconds.
 : > "$root/etc/resolv.conf"
 : > "$root/etc/machine-id"
-printf '[global]\nno-index = true\nfind-links = /srv/wheels\ndisable-pip-version-check = true\n' | write /etc/pip.conf
