@@ -433,7 +433,8 @@ def copy_command(name: str, text: str, *parameters: Any) -> None:
 copy_command(
     "import",
     "Copy keys from Redis or a file into the cluster.\n\nSOURCE is a redis:// or rediss:// URL, a JSON Lines file, "
-    '"-" for JSON Lines on standard input, or an RDB file such as dump.rdb. For a Redis Cluster, name any node.',
+    '"-" for JSON Lines on standard input, an RDB file such as dump.rdb, or the directory of an append-only file, '
+    "such as appendonlydir. For a Redis Cluster, name any node.",
     click.argument("place", metavar="SOURCE"),
     click.option(
         "--check",
@@ -447,7 +448,7 @@ copy_command(
         help="Copy a Redis that is in use into an empty cluster, and keep copying its changes. To finish, stop the "
         'writers, and then enter "done" or send SIGUSR1. An interrupted run must start over.',
     ),
-    click.option("--rdb-server", metavar="PROGRAM", help="The redis-server or valkey-server that loads an RDB file."),
+    click.option("--rdb-server", metavar="PROGRAM", help="The redis-server or valkey-server that loads Redis's files."),
 )
 copy_command(
     "export",

@@ -251,7 +251,7 @@ class _Run:
 
     def _open_file(self, timeouts: Timeouts) -> Source:
         job = self._job
-        if not rdb.is_rdb(job.place):
+        if not (rdb.is_rdb(job.place) or rdb.manifest_in(job.place)):
             return JsonLinesSource(job.place)
         path = self._stack.enter_context(rdb.temporary_server(job.place, self._report, job.rdb_server))
         return self._open_server(Endpoint("the RDB file", (path,), timeouts=timeouts))

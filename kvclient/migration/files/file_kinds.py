@@ -10,8 +10,8 @@ RDB_MAGIC = re.compile(rb"REDIS(\d{4})|VALKEY(\d{3})")
 """Valkey uses its own name since 9.0. The digits are the RDB version."""
 
 LOAD_AOF = (
-    "Import from the running server's redis:// URL, or send it SAVE and import the dump.rdb that it writes. "
-    "If the server is gone, start redis-server with `--appendonly yes` on a copy of its directory first"
+    "Import the directory that has all parts and the manifest, which is usually `appendonlydir`. With Redis 6 or "
+    "earlier, send the server SAVE, and import the dump.rdb that it writes"
 )
 _AOF_FLAG = re.compile(rb"\xfa(?:\x0caof-preamble|\x08aof-base)\xc0\x01")
 """The header field that a server sets in an RDB snapshot which is only the beginning of an AOF."""

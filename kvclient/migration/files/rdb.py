@@ -1,6 +1,7 @@
-"""Serves an RDB file from a temporary redis-server or valkey-server, so that it can be read like any other server.
+"""Serves Redis's files from a temporary redis-server or valkey-server, so that they can be read like any other server.
 
-The server loads a copy of the file in a private directory. It has no TCP port and never saves.
+The files are an RDB file, or the directory of an append-only file (AOF). The server loads a copy in a private
+directory. It has no TCP port and never saves.
 """
 
 from __future__ import annotations
@@ -30,8 +31,8 @@ READERS = {
 }
 """The servers that can read each RDB version."""
 
-_COPY, _SOCKET = "dump.rdb", "socket"
-_SETTINGS = ("--port", "0", "--unixsocket", _SOCKET, "--unixsocketperm", "700", "--save", "", "--appendonly", "no")
+_COPY, _AOF_COPY, _SOCKET = "dump.rdb", "appendonlydir", "socket"
+_SETTINGS = ("--port", "0", "--unixsocket", _SOCKET, "--unixsocketperm", "700", "--save", "")
 _DATABASES = 1024
 _SOCKET_PATH_MAX = 100
 _NOBODY = 65534
@@ -55,6 +56,12 @@ def is_rdb(path: str | Path) -> bool:
         return False
 
 
+def manifest_in(path: str | Path) -> Path | None:
+    """Return the manifest if `path` is the directory of one AOF."""
+    found = [each for each in Path(path).glob("*.manifest") if not each.name.startswith("temp-")]
+    return found[0] if len(found) == 1 else None
+
+
 @contextmanager
 def temporary_server(path: str | Path, report: Report, program: str | None = None) -> Iterator[str]:
     """Load the file, and yield the path of the server's Unix socket. Raises MigrationError.
@@ -64,23 +71,29 @@ def temporary_server(path: str | Path, report: Report, program: str | None = Non
     path = Path(path)
     with ExitStack() as stack:
         try:
-            head = _head(path)
-            if reason := why_unusable(head):
+            manifest = manifest_in(path)
+            head = _head(next(path.glob("*.base.rdb"), manifest) if manifest else path)
+            if not manifest and (reason := why_unusable(head)):
                 raise MigrationError(f"{path} {reason}.")
             programs = _installed() if program is None else [_named(program)]
             if not programs:
                 raise MigrationError(f"an RDB file is read with redis-server or valkey-server, and neither is on PATH. "
                                      f"{_advice(path, head)}")  # fmt: skip
             sandbox = stack.enter_context(_sandbox())
-            _copy(path, sandbox.copy)
+            if manifest:
+                sandbox.add_aof(manifest)
+            else:
+                _copy(path, sandbox.copy)
             log = _load(path, head, programs, sandbox)
-            if not _ends_with_snapshot(head, sandbox.copy):
+            if not manifest and not _ends_with_snapshot(head, sandbox.copy):
                 raise MigrationError(f"{path} has data after its snapshot, as an append-only file does. {LOAD_AOF}.")
-            sandbox.copy.unlink()
+            sandbox.copy.unlink(missing_ok=True)
         except OSError as error:
             where = f" ({error.filename})" if error.filename else ""
             raise MigrationError(f"cannot load {path}: {error.strerror or error}{where}") from None
-        if "checksum disabled" in log or head[:9] < b"REDIS0005":
+        if "aof-load-truncated is enabled" in log:
+            report.warn(f"{path} ends with an incomplete command, which is left out, as it would be by Redis")
+        if "checksum disabled" in log or b"REDIS0000" < head[:9] < b"REDIS0005":
             report.warn(f"{path} has no checksum, so a corrupt value in it would not be noticed")
         if expired := re.search(r"keys expired: ([1-9]\d*)", log):
             report.count(Outcome.EXPIRED, int(expired[1]))
@@ -117,8 +130,9 @@ def _advice(path: Path, head: bytes) -> str:
     origin = f", written by {writer[1].decode().title()} {writer[2].decode()}" if writer else ""
     needed = READERS.get(max(version, min(READERS)), "the release that wrote it, or a later one")
     return (
-        f"{path} has RDB version {version}{origin}. Install {needed} (the package is usually called redis-server or "
-        "valkey-server), and put it on PATH or name it with --rdb-server. Or import from the running server's URL."
+        f"{path} {f'has RDB version {version}' if magic else 'is an append-only file'}{origin}. Install {needed} (the "
+        "package is usually called redis-server or valkey-server), and put it on PATH or name it with --rdb-server. Or "
+        "import from the running server's URL."
     )
 
 
@@ -149,6 +163,7 @@ class _Sandbox:
     def __init__(self, directory: Path, group: int, stack: ExitStack) -> None:
         self.copy = directory / _COPY
         self.socket = str(directory / _SOCKET)
+        self._settings = ["--dbfilename", _COPY, "--appendonly", "no"]
         self._directory = directory
         self._log = directory.parent / "log"
         self._group = group
@@ -159,6 +174,16 @@ class _Sandbox:
             descriptor = os.open(directory, os.O_RDONLY)
             stack.callback(os.close, descriptor)
             self.socket = f"/proc/{os.getpid()}/fd/{descriptor}/{_SOCKET}"
+
+    def add_aof(self, manifest: Path) -> None:
+        """The server writes to the copy, perhaps as another user."""
+        name = manifest.name.removesuffix(".manifest")
+        (folder := self._directory / _AOF_COPY).mkdir()
+        folder.chmod(0o777)
+        for part in [each for each in manifest.parent.iterdir() if each.name.startswith(name)]:
+            _copy(part, folder / part.name)
+            (folder / part.name).chmod(0o666)
+        self._settings = ["--appendonly", "yes", "--appendfilename", name, "--auto-aof-rewrite-percentage", "0"]
 
     def start(self, program: str) -> subprocess.Popen[bytes]:
         """Start a server. Root runs it as `nobody`, unless that user does not exist or cannot run the program."""
@@ -172,7 +197,7 @@ class _Sandbox:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("KVCLIENT_")}
         with self._log.open("wb") as log:
             server = subprocess.Popen(
-                [program, *_SETTINGS, "--dbfilename", _COPY, "--databases", str(_DATABASES)],
+                [program, *_SETTINGS, *self._settings, "--databases", str(_DATABASES)],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -246,6 +271,8 @@ def _load_with(program: str, path: Path, sandbox: _Sandbox) -> str:
             return log
         time.sleep(_POLL_S)
     log = sandbox.log()
+    if log.startswith("kvnode: "):
+        raise _Unsuitable("it is kvnode")
     if old := _TOO_OLD.search(log):
         raise _Unsuitable(f"it is Redis {old[1]}, but the import needs 7.0 or later")
     was_killed = server.returncode == -signal.SIGKILL and not _GAVE_UP.search(log)
@@ -256,6 +283,8 @@ def _load_with(program: str, path: Path, sandbox: _Sandbox) -> str:
         cause = "kvnode has no modules. Load the file in a server that has them, and import from that server's URL"
     elif "databases" in reason:
         cause = "Load the file in a server with enough databases, and import from that server's URL"
+    elif re.search("AOF|append only file", reason):
+        cause = "A part is missing or corrupt, or has a command that this server lacks. Check it with redis-check-aof"
     elif "Loading RDB" in log or "Short read" in log:
         cause = "The file is truncated or corrupt, or does not fit in memory. Check it with redis-check-rdb"
     else:
