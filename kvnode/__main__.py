@@ -14,7 +14,7 @@ def main() -> None:
         return
     # Elsewhere, a tool such as `status` works as long as it needs no module or system call that this system lacks.
     cause = ""
-    if sys.argv[1:2] not in (["start"], ["cluster"]):
+    if sys.argv[1:2] not in (["start"], ["redis-server"], ["cluster"]):
         try:
             _run()
             return

@@ -22,7 +22,7 @@ def staging_directory(path: Path) -> Iterator[Path]:
     place = path.with_name(f"{path.name}.unfinished")
     place.mkdir(mode=0o700, exist_ok=True)
     if (names := REAL.listdir(place)) and LOCK not in names:
-        raise Refusal(f"{place} exists and was not created by `kvnode backup`; move it away or use another file name")
+        raise Refusal(f"{place} exists and was not created by kvnode; move it away or use another file name")
     try:
         lock_fd = lock(REAL, place)
     except LockedError:

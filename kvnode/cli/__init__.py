@@ -31,6 +31,7 @@ from kvnode.versions import RELEASE
 PACKAGES = {
     "cluster": (
         "start",
+        "redis-server",
         "cluster",
         "status",
         "usage",

@@ -245,7 +245,7 @@ class _Sources:
             fault = f"cannot read the config file {file}: {error.strerror}"
         except tomllib.TOMLDecodeError as error:
             if directives := redis_conf.read_directives(text):
-                raise redis_conf.RedisConfError(file, redis_conf.translate(directives, _faults_of)) from None
+                raise redis_conf.RedisConfError(file, redis_conf.translate(directives, faults_of)) from None
             fault = f"the config file {file} is not valid TOML: {error}{paste_hints(text)}"
         except ValueError as error:
             fault = f"cannot read the config file {file}: {error}"
@@ -358,7 +358,7 @@ class _Sources:
         return parsed
 
 
-def _faults_of(settings: dict[str, object]) -> list[str]:
+def faults_of(settings: dict[str, object]) -> list[str]:
     try:
         load({"id": "A", **settings}, {})
     except ConfigError as error:

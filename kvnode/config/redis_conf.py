@@ -1,4 +1,4 @@
-"""Recognizes a redis.conf, and translates it into the text of a kvnode.toml.
+"""Recognizes a redis.conf, and translates it into the text of a kvnode.toml. `kvnode redis-server` shares the tables.
 
 Safety: The text has no password, and keeps the address, logins and TLS that the file itself requires.
 """
@@ -6,10 +6,11 @@ Safety: The text has no password, and keeps the address, logins and TLS that the
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 import textwrap
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -19,7 +20,7 @@ from kvnode.config.single_node import ID, client_address
 Check = Callable[[dict[str, object]], list[str]]
 """Returns what is wrong with a set of kvnode's settings."""
 
-_RENAMED: Final = {
+RENAMED: Final = {
     "cluster-enabled": "cluster_protocol",
     "loglevel": "log_level",
     "maxclients": "clients_max",
@@ -32,7 +33,7 @@ _RENAMED: Final = {
     "timeout": "timeout",
     "tracking-table-max-keys": "tracking_table_max_keys",
 }
-_WILDCARDS: Final = {"*": "0.0.0.0", "::*": "::"}
+WILDCARDS: Final = {"*": "0.0.0.0", "::*": "::"}
 _LOG_LEVELS: Final = {"verbose": "info", "notice": "info", "nothing": "error"}
 _AT_RUNTIME: Final = {"notify-keyspace-events": "", "slowlog-log-slower-than": "10000", "slowlog-max-len": "128"}
 """The settings that only CONFIG SET changes, with their defaults."""
@@ -48,9 +49,11 @@ _REASONS: Final = {
     "daemonize|supervised|pidfile|logfile|syslog-.*": "A node runs in the foreground and logs to standard error",
 }
 _TYPICAL: Final = re.compile(
-    "|".join(["port|bind|dir|requirepass|aclfile|user|protected-mode|tls-port", *_RENAMED, *_AT_RUNTIME, *_REASONS])
+    "|".join(["port|bind|dir|requirepass|aclfile|user|protected-mode|tls-port", *RENAMED, *_AT_RUNTIME, *_REASONS])
 )
 _DIRECTIVE: Final = re.compile(r"([a-z][a-z0-9_.-]*)\s+(.*)", re.IGNORECASE)
+_WORD: Final = re.compile(r"""(?a)\s*([^\s"']*)(?:"((?:[^"\\]|\\.)*+)"|'((?:\\'|[^'])*+)')?(?=\s|$)""")
+_ESCAPE: Final = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))")
 _TOML: Final = re.compile(r"\[|[\w.-]+\s*=")
 
 
@@ -70,9 +73,27 @@ def read_directives(text: str) -> dict[str, list[str]]:
 
 def _split(arguments: str) -> list[str]:
     try:
-        return shlex.split(arguments)
+        return split_words(arguments)
     except ValueError:
         return arguments.split()
+
+
+def split_words(line: str) -> list[str]:
+    """Split a line as Redis does, for which a backslash is special only inside quotes. Raises ValueError."""
+    words, at = [], 0
+    while line[at:].strip():
+        if not (found := _WORD.match(line, at)):
+            raise ValueError("a quote is misplaced")
+        escaped = _ESCAPE.sub(_unescaped, os.fsencode(found[2] or ""))
+        words.append(found[1] + os.fsdecode(escaped) + (found[3] or "").replace("\\'", "'"))
+        at = found.end()
+    return words
+
+
+def _unescaped(found: re.Match[bytes]) -> bytes:
+    if found[1]:
+        return bytes([int(found[1], 16)])
+    return found[2].translate(bytes.maketrans(b"nrtab", b"\n\r\t\a\b"))
 
 
 def translate(directives: dict[str, list[str]], check: Check) -> str:
@@ -80,7 +101,7 @@ def translate(directives: dict[str, list[str]], check: Check) -> str:
     plain_port, tls_port = left.pop("port", "6379"), left.pop("tls-port", "0")
     port = next((each for each in (tls_port, plain_port) if each.isdecimal() and each != "0"), "6379")
     lines = [f"# Save this as kvnode.toml, and run: kvnode start --port {port} --config kvnode.toml"]
-    hosts = [_WILDCARDS.get(host, host) for host in (word.lstrip("-") for word in directives.get("bind", []))]
+    hosts = [WILDCARDS.get(host, host) for host in (word.lstrip("-") for word in directives.get("bind", []))]
     listen = next((host for host in hosts if not is_loopback(host)), "")
     address = client_address(listen, int(port))
     lines += _access(left, hosts, listen)
@@ -129,17 +150,24 @@ def _tls(left: dict[str, str], host: str, *, allows_plain: bool) -> Iterator[str
         yield 'tls_clients = "optional"  # plain clients use the same port'
 
 
-def _limits(left: dict[str, str], check: Check) -> Iterator[str]:
+def limits(values: Mapping[str, str], check: Check) -> tuple[dict[str, object], dict[str, str]]:
+    """Translate directives in RENAMED. Return kvnode's settings, and the reason for each one that is left out."""
     accepted: dict[str, object] = {}
-    for theirs, ours in _RENAMED.items():
-        if (value := left.pop(theirs, None)) is None:
-            continue
-        value = _LOG_LEVELS.get(value.lower(), value) if theirs == "loglevel" else value
-        if faults := check(accepted | {ours: value}):
-            yield f"# {theirs} is left out. {faults[0]}."
+    refused = {}
+    for theirs, given in values.items():
+        value = _LOG_LEVELS.get(given.lower(), given) if theirs == "loglevel" else given
+        if faults := check(accepted | {RENAMED[theirs]: value}):
+            refused[theirs] = faults[0]
         else:
-            accepted[ours] = value
-            yield f"{ours} = {int(value) if value.isdecimal() else _quoted(value)}"
+            accepted[RENAMED[theirs]] = value
+    return accepted, refused
+
+
+def _limits(left: dict[str, str], check: Check) -> Iterator[str]:
+    accepted, refused = limits({name: left.pop(name) for name in RENAMED if name in left}, check)
+    for name, value in accepted.items():
+        yield f"{name} = {int(text) if (text := str(value)).isdecimal() else _quoted(text)}"
+    yield from (f"# {name} is left out. {reason}." for name, reason in refused.items())
 
 
 def _commands(left: dict[str, str], client: str) -> Iterator[str]:
@@ -152,12 +180,18 @@ def _commands(left: dict[str, str], client: str) -> Iterator[str]:
             yield f"{client} raw -- CONFIG SET {name} {shlex.quote(value)}{remark}"
 
 
-def _without_equivalent(names: list[str]) -> Iterator[str]:
-    for pattern, reason in (*_REASONS.items(), (".*", "Other settings")):
+def by_reason(names: list[str]) -> Iterator[tuple[str, list[str]]]:
+    """Group directives by the reason why they have no equivalent."""
+    for pattern, reason in (*_REASONS.items(), (".*", "kvnode has no such settings")):
         if matching := [name for name in names if re.fullmatch(pattern, name)]:
             names = [name for name in names if name not in matching]
-            yield f"# {reason}:"
-            yield from (f"#   {line}" for line in textwrap.wrap(", ".join(matching), 96, break_on_hyphens=False))
+            yield reason, matching
+
+
+def _without_equivalent(names: list[str]) -> Iterator[str]:
+    for reason, matching in by_reason(names):
+        yield f"# {reason}:"
+        yield from (f"#   {line}" for line in textwrap.wrap(", ".join(matching), 96, break_on_hyphens=False))
 
 
 def _quoted(text: str) -> str:

@@ -60,6 +60,8 @@ class Config:
     members: tuple[Member, ...]
     layers: Layers = field(default_factory=Layers, compare=False, kw_only=True)
     is_single: bool = field(default=False, compare=False, kw_only=True)  # started with --port
+    client_hosts: tuple[str, ...] = field(default=(), compare=False, kw_only=True)  # Redis's `bind`; replaces `listen`
+    is_protected_mode: bool = field(default=False, compare=False, kw_only=True)  # Redis's `protected-mode`
     client_files_max: int = field(default=2**31, compare=False, kw_only=True)  # what the open file limit leaves
     encoding_thresholds: dict[str, int] = field(default_factory=dict, compare=False, kw_only=True)  # from CONFIG SET
     slowlog_threshold_us: int = field(default=SLOW_US, compare=False, kw_only=True)  # from CONFIG SET

@@ -39,7 +39,7 @@ class NodeProcess:
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=subprocess.STDOUT,
-            env=_with_this_package(environment),
+            env=with_this_package(environment),
             start_new_session=True,
         )
 
@@ -108,7 +108,7 @@ def stop_all(nodes: Sequence[NodeProcess], number: int = signal.SIGTERM) -> list
     return [node.id for node in late]
 
 
-def _with_this_package(environment: Mapping[str, str]) -> Mapping[str, str]:
+def with_this_package(environment: Mapping[str, str]) -> Mapping[str, str]:
     """Make the child import the same kvnode, even if this process found it in its working directory or by sys.path."""
     if _PACKAGE_PARENT in (*site.getsitepackages(), site.getusersitepackages()):
         return environment

@@ -24,7 +24,7 @@ from kvnode.access.users import DEFAULT, OPEN, User, Users, hash_password
 from kvnode.config.config import PASSWORD_VARIABLE, SETTINGS, Config
 from kvnode.config.parsing import decode_file, parse_password
 from kvnode.config.settings import ACCESS_SETTINGS
-from kvnode.runtime.connections import Hub
+from kvnode.runtime.connections import PROTECTED_MODE_REASON, Hub
 from kvnode.runtime.disk.opening import StartError
 from kvnode.runtime.tls.contexts import Tls, TlsError, load_tls
 from kvnode.runtime.tls.waiting import load_tls_when_valid
@@ -40,11 +40,14 @@ Signature = tuple[object, ...]
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """Where a node's settings come from. `load` reads them again, and raises ConfigError."""
+    """Where a node's settings come from. `load` reads them again, and raises ConfigError.
+
+    `users` has the ACL lines of `kvnode redis-server`. The ACL file and the password override them."""
 
     environment: Mapping[str, str]
     file: Path | None
     load: Callable[[], Config]
+    users: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +62,8 @@ class Exposure:
         """Describe each port that strangers can use without credentials."""
         has_tls = bool(config.tls_cert_file)
         # An ACL file that omits the default user is probably the wrong file, so this counts on loopback too.
-        is_reachable = self.clients or (bool(config.acl_file) and users.is_default_implicit)
+        is_open = self.clients and not config.is_protected_mode
+        is_reachable = is_open or (bool(config.acl_file) and users.is_default_implicit)
         ports = " or ".join(["the client port"] * is_reachable + ["the HTTP port"] * self.http)
         if ports and users.anonymous and not (has_tls and config.tls_client_certificates == "required"):
             yield (
@@ -115,6 +119,8 @@ class AccessFiles:
     def _warn_if_open(self) -> None:
         for reason in self._exposure.open_ports(self._hub.config, self.access.users):
             self._logger.warning(log_events.UNPROTECTED_PORT, reason=reason)
+        if self._exposure.clients and self._hub.config.is_protected_mode and self.access.users.anonymous:
+            self._logger.warning(log_events.PROTECTED_MODE, reason=PROTECTED_MODE_REASON)
 
     def _fields(self) -> Iterator[tuple[str, object]]:
         yield "protected", self._hub.config.protected
@@ -178,6 +184,7 @@ class AccessFiles:
                 f"the ACL file {config.acl_file} has no users, which would leave this node open; add one with "
                 "`kvnode user add`, or remove acl_file"
             )
+        by_name = parse_users(self._origin.users) | by_name
         return Users(OPEN.by_name | by_name, is_default_implicit=DEFAULT not in by_name)
 
     # Reloading

@@ -21,7 +21,7 @@ from typing import Any, Final
 from kvnode import log_events, portability
 from kvnode.access.state import Access
 from kvnode.config.config import Config, Member
-from kvnode.config.members import MEMBER_URI
+from kvnode.config.members import MEMBER_URI, is_loopback
 from kvnode.net.frames import frame
 from kvnode.node import events as ev
 from kvnode.node.monitoring.reports.timeline import Timeline
@@ -58,6 +58,11 @@ HANDSHAKE_WARNING_INTERVAL_S: Final = 60.0
 REDIAL_ROUND_S: Final = 0.5
 """After a change of the TLS settings, the links to one member after another are replaced at this interval."""
 PLAIN_CLIENT_REFUSAL: Final = b"-ERR this node requires TLS; connect with rediss:// or --tls\r\n"
+PROTECTED_MODE_REASON: Final = (
+    "kvnode runs in protected mode, because it has no password, and serves only its own host or container. Set a "
+    "password with --requirepass or REDIS_PASSWORD. If everyone who can reach it is trusted, start it with "
+    "`--protected-mode no` or ALLOW_EMPTY_PASSWORD=yes instead"
+)
 PLAIN_PEER_REFUSAL: Final = frame(["refused", TLS_REQUIRED])
 
 
@@ -288,8 +293,20 @@ class ClientConnection(Connection):
         if self.loading is not None:
             self.loading.transport = self.transport
 
+    def _is_denied(self) -> bool:
+        """Apply Redis's protected mode. It waits for the first bytes, which a closed socket would reset.
+
+        Safety: Connections that are accepted during a script or while the log is read pass through here too."""
+        if not self.hub.config.is_protected_mode or self.hub.access.users.anonymous is None:
+            return False
+        if is_loopback(self.address.rpartition(":")[0].strip("[]").removeprefix("::ffff:")):
+            return False
+        self.raw.write(f"-DENIED {PROTECTED_MODE_REASON}\r\n".encode())
+        self.raw.close()
+        return True
+
     def data_received(self, data: bytes) -> None:
-        if self.is_new and not self.accept_first_bytes(data, PLAIN_CLIENT_REFUSAL):
+        if self.is_new and (self._is_denied() or not self.accept_first_bytes(data, PLAIN_CLIENT_REFUSAL)):
             return
         if self.loading is not None:
             self.loading.receive(data)

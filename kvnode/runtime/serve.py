@@ -25,6 +25,7 @@ from kvnode.config.config import Config, parse_address
 from kvnode.config.members import Address, is_loopback
 from kvnode.log.errors import DiskError
 from kvnode.node.cluster.split_guard import SecondCluster
+from kvnode.node.node import Node
 from kvnode.runtime.access_files import AccessFiles, Exposure, Origin
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
 from kvnode.runtime.disk.opening import StartError, mark_outdated, open_machine
@@ -45,6 +46,8 @@ HTTP_CONNECTIONS_MAX: Final = 128
 CONSECUTIVE_REPAIRS_MAX = 10
 """Limit on consecutive repairs. If the log is still corrupt after this many, the disk is considered faulty."""
 
+OnServing = Callable[[Node, Any], bool]
+
 
 class AddressUnavailableError(StartError):
     """The listen address or hostname is not available. A later start may succeed once the network is up."""
@@ -52,17 +55,18 @@ class AddressUnavailableError(StartError):
     exit_code = 5
 
 
-def serve(config: Config, origin: Origin, on_serving: Callable[[], None]) -> int:
+def serve(config: Config, origin: Origin, on_serving: OnServing | None) -> int:
     """Run the node until it stops, and return the exit code. Raises StartError.
 
-    `on_serving` is called once a single node has loaded its data and knows a leader.
+    `on_serving` is called with the node and the logger once a leader is known, and again until it returns True.
 
     The caller must then exit without interpreter cleanup, because a background thread may be blocked in a DNS lookup
     for up to a minute. The event loop is left open for the same reason.
     """
     me = config.me
     access_files = AccessFiles(config, origin)  # Safety: The users are known before a port opens.
-    clients = _listen(config.listen or me.host, me.client_port)
+    hosts = config.client_hosts or (config.listen or me.host,)
+    clients = [listener for host in hosts for listener in _listen(host, me.client_port)]
     sentinel_port = me.client_port + config.sentinel_port_offset
     if config.sentinel_port_offset:  # Safety: As one of `clients`, it gets the same protection and limits.
         clients += _listen(config.listen or me.host, sentinel_port, " for Sentinel clients")
@@ -112,7 +116,7 @@ async def _serve(
     clients: list[socket.socket],
     peers: list[socket.socket],
     http: list[socket.socket],
-    on_serving: Callable[[], None],
+    on_serving: OnServing | None,
 ) -> int:
     loop = asyncio.get_running_loop()
     logger = make_logger(config.id, config.log_level, config.log_format)
@@ -163,7 +167,7 @@ async def _serve(
         http_server = HttpServer(runtime.hub, runtime.cluster_status, logger, HTTP_CONNECTIONS_MAX)
         http_servers = await serve_at(http, lambda _: http_server.make_protocol())
         logger.info(log_events.LISTENING_FOR_HTTP, address=config.http)
-    announcing = [_call_when_led(runtime.hub, on_serving)] if config.is_single else []
+    announcing = [_call_when_led(runtime.hub, on_serving, logger)] if on_serving else []
     tasks = asyncio.gather(access_files.watch(), address_book.dial_all(runtime.hub, wakeup), *announcing)
     tasks.add_done_callback(runtime.on_tasks_done)
     if config.huge_pages:
@@ -184,10 +188,9 @@ async def _serve(
     return EXIT_STOPPED
 
 
-async def _call_when_led(hub: Hub, callback: Callable[[], None]) -> None:
-    while hub.node is None or not hub.node.raft.leader:  # noqa: ASYNC110 - The node has no event for this.
+async def _call_when_led(hub: Hub, callback: OnServing, logger: Any) -> None:
+    while not (hub.node and hub.node.raft.leader and callback(hub.node, logger)):  # noqa: ASYNC110 - It has no event.
         await asyncio.sleep(0.02)
-    callback()
 
 
 async def _run_incarnations(config: Config, runtime: Runtime, wakeup: Wakeup, logger: Any) -> None:

@@ -8,9 +8,10 @@ import os
 import signal
 import sys
 import warnings
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import NoReturn
+from typing import TYPE_CHECKING, NoReturn
 
 import click
 
@@ -20,6 +21,9 @@ from kvnode.cli.common import cluster_option, config_option, echo_error, ignore_
 from kvnode.config import single_node
 from kvnode.config.config import Config, config_file, load
 from kvnode.config.redis_conf import RedisConfError
+
+if TYPE_CHECKING:
+    from kvnode.runtime.serve import OnServing
 
 
 @click.command(short_help="Run one node.")
@@ -57,17 +61,37 @@ def start(file: Path | None, **options: str | None) -> None:
       5  the listen address is not available or does not resolve yet
       6  this member was removed from the cluster; do not restart it
     """
-    ignore_sighup_as_service()
-    for number in (signal.SIGTERM, signal.SIGHUP):  # As PID 1, the process would ignore these by default.
-        if signal.getsignal(number) == signal.SIG_DFL:
-            signal.signal(number, lambda number, frame: os._exit(0))
+    exit_at_signals()
     try:
         config = load(options, os.environ, file, warn)
     except RedisConfError as error:
         echo(error.translation)
         raise Refusal(
-            f"{error.file} is a Redis configuration, so no node was started. Its translation is on standard output."
+            f"{error.file} is a Redis configuration, so no node was started. Its translation is on standard output. "
+            "`kvnode redis-server` runs the file as it is."
         ) from None
+    on_serving = (lambda node, logger: _announce(config)) if config.is_single else None
+    run_node(config, lambda: load(options, os.environ, file), os.environ, on_serving, file=file)
+
+
+def exit_at_signals() -> None:
+    """Until the event loop runs, a signal ends the process at once."""
+    ignore_sighup_as_service()
+    for number in (signal.SIGTERM, signal.SIGHUP):  # As PID 1, the process would ignore these by default.
+        if signal.getsignal(number) == signal.SIG_DFL:
+            signal.signal(number, lambda number, frame: os._exit(0))
+
+
+def run_node(
+    config: Config,
+    reload: Callable[[], Config],
+    environment: Mapping[str, str],
+    on_serving: OnServing | None,
+    *,
+    file: Path | None = None,
+    users: bytes = b"",
+) -> NoReturn:
+    """Serve, and exit with the node's code. `Origin` and `serve` describe the arguments."""
     if config.is_single:
         _refuse_other_cluster(config.data)
     if config.cluster_name.startswith("branch-"):  # The import would slow down every other start.
@@ -75,10 +99,6 @@ def start(file: Path | None, **options: str | None) -> None:
 
         protect_old_branch(config.data.absolute().parent)
     sys.stderr = sys.__stderr__ or sys.stderr  # The server log must see write errors to count lost lines.
-    _serve(config, options, file)
-
-
-def _serve(config: Config, options: dict[str, str | None], file: Path | None) -> NoReturn:
     if signal.getsignal(signal.SIGINT) != signal.SIG_IGN:  # The event loop installs its own handler later.
         signal.signal(signal.SIGINT, lambda number, frame: os._exit(0))
     # The runtime is imported here so that --help stays fast. Garbage collection would take 10% of the import time.
@@ -93,9 +113,9 @@ def _serve(config: Config, options: dict[str, str | None], file: Path | None) ->
 
     gc.freeze()  # The modules stay loaded, so no collection needs to visit them.
     gc.enable()
-    origin = Origin(os.environ, config_file(os.environ, file), lambda: load(options, os.environ, file))
+    origin = Origin(environment, config_file(environment, file), reload, users)
     try:
-        code = serve(config, origin, lambda: _announce(config))
+        code = serve(config, origin, on_serving)
     except StartError as error:
         code = error.exit_code
         echo_error(f"kvnode: {_explain(error, config)}")
@@ -126,7 +146,7 @@ def _refuse_other_cluster(data: Path) -> None:
             )
 
 
-def _announce(config: Config) -> None:
+def _announce(config: Config) -> bool:
     """Print the URL of a single node. It is all of the standard output, so a script can wait for it."""
     url = f"{'rediss' if config.tls_cert_file else 'redis'}://{config.me.client_address}"
     with suppress(OSError):  # The node serves in any case.
@@ -134,6 +154,7 @@ def _announce(config: Config) -> None:
         echo(f"kvnode: for kvclient and the tools: export KVCLIENT_NODES={url}", err=True)
     with suppress(OSError):
         os.write(1, f"{url}\n".encode())
+    return True
 
 
 def _explain(error: Exception, config: Config) -> str:
