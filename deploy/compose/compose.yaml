@@ -15,6 +15,7 @@ x-container: &container
 
 x-node: &node
   <<: *container
+  command: [start]
   environment:
     KVNODE_MAXMEMORY: 256MiB
     KVNODE_REPORT_AS_MASTER: "true" # Some clients with one address refuse a follower.

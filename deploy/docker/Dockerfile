@@ -13,25 +13,34 @@ ARG KVNODE_PURE=never
 COPY . ./
 RUN python -m venv --without-pip /opt/kvnode \
  && python -m pip --python /opt/kvnode/bin/python install --no-index --find-links /wheels '.[archive]' \
- && install -m 644 deploy/docker/archive.sh deploy/docker/probe.py /opt/kvnode
+ && install -m 644 deploy/docker/archive.sh deploy/docker/probe.py /opt/kvnode \
+ && install -m 755 deploy/docker/entrypoint.py /opt/kvnode
 
 FROM python:3.13-slim-trixie
-# The group may write to the volume, so that a container can run as whichever user owns its key.
+# Health checks use redis-cli. Under the name redis-server, redis-check-rdb is a server, which reads Redis's old files.
+RUN apt-get update \
+ && apt-get install --yes --no-install-recommends redis-tools \
+ && rm -rf /var/lib/apt/lists/* /var/lib/redis \
+ && install -d /usr/libexec/kvnode \
+ && ln -s /usr/bin/redis-check-rdb /usr/libexec/kvnode/redis-server \
+ && ln -s /usr/bin/redis-cli /usr/local/bin/valkey-cli \
+ && for name in docker-entrypoint.sh redis-server valkey-server; do ln -s /opt/kvnode/entrypoint.py /usr/local/bin/$name; done
+# The modes let a container run as whichever user owns its key or its other files.
 RUN groupadd --gid 10001 kvnode \
  && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin kvnode \
- && install -d -o 10001 -g 10001 -m 770 /var/lib/kvnode
+ && install -d -o 10001 -g 10001 -m 770 /var/lib/kvnode \
+ && install -d -o 10001 -g 10001 -m 1777 /data
 COPY --from=build /opt/kvnode /opt/kvnode
-ENV PATH=/opt/kvnode/bin:$PATH \
+ENV PATH=/opt/kvnode/bin:$PATH:/usr/libexec/kvnode \
     KVNODE_CONFIG=/etc/kvnode/kvnode.toml \
     KVNODE_CLOSE_WHEN_UNAVAILABLE=true \
     KVNODE_LISTEN=0.0.0.0 \
     KVNODE_HTTP=0.0.0.0:8080 \
     KVNODE_PROTECTED=true
-USER 10001:10001
 WORKDIR /var/lib/kvnode
-VOLUME /var/lib/kvnode
-EXPOSE 3000 8080 13000 23000
+VOLUME /var/lib/kvnode /data
+EXPOSE 3000 6379 8080 13000 23000
 # This is not /readyz, because an orchestrator that replaces unhealthy containers must not stop a node that catches up.
 HEALTHCHECK --interval=10s --timeout=10s --retries=6 CMD ["python", "/opt/kvnode/probe.py", "/healthz"]
-ENTRYPOINT ["kvnode"]
-CMD ["start"]
+# As in Redis's image, it starts as root to prepare the volume, and then changes to the user 10001.
+ENTRYPOINT ["docker-entrypoint.sh"]

@@ -85,6 +85,6 @@ def test_the_build_of_the_image_gets_only_the_source() -> None:
     rules = [line for line in (ROOT / ".dockerignore").read_text().splitlines() if not line.startswith("#")]
     assert rules[0] == "*"
     source = {"kvnode", "kvclient", "pyproject.toml", "setup.py", "requirements.lock"}
-    source |= {"deploy/docker/archive.sh", "deploy/docker/probe.py"}
+    source |= {f"deploy/docker/{name}" for name in ("archive.sh", "entrypoint.py", "probe.py")}
     included = {rule[1:] for rule in rules if rule.startswith("!")}
     assert included == {*source, project["readme"], *project["license-files"]}

@@ -45,7 +45,8 @@ def image_instruction(name: str) -> str:
     return arguments
 
 
-IMAGE_COMMAND = json.loads(image_instruction("ENTRYPOINT")) + json.loads(image_instruction("CMD"))
+IMAGE_COMMAND = ["kvnode", "start"]
+"""What the entry point runs in a container that has a node's folder."""
 IMAGE_VARIABLES = dict(re.findall(r"(KVNODE_\w+)=(\S+)", image_instruction("ENV")))
 IMAGE_HEALTH_CHECK = json.loads(image_instruction("HEALTHCHECK").partition(" CMD ")[2])
 SENTINEL_CLIENT = """
@@ -158,7 +159,7 @@ class Compose(Containers):
 
     def _start_nodes(self) -> None:
         for id in self.ids:
-            assert not {"command", "entrypoint"} & self.service(id).keys()
+            assert (self.service(id)["command"], self.service(id).get("entrypoint")) == (IMAGE_COMMAND[1:], None)
             mounts = {each["target"]: each["source"] for each in self.service(id)["volumes"]}
             assert mounts[DATA] in COMPOSE["volumes"]
             self.config(id).unlink(missing_ok=True)
