@@ -21,7 +21,7 @@ inside apt-get install -y --no-install-recommends --download-only -o Dir::Cache:
 rm -r "$base"/srv/debs/{partial,lock} "$base"/etc/{resolv.conf,hosts}
 for deb in "$base"/srv/debs/*.deb; do
   dpkg-deb --field "$deb"
-  printf 'Filename: ./%s\nSize: %s\n\n' "${deb##*/}" "$(stat -c %s "$deb")"
+  printf 'Filename: ./%s\nSize: %s\nSHA256: %.64s\n\n' "${deb##*/}" "$(stat -c %s "$deb")" "$(sha256sum "$deb")"
 done | write /base/srv/debs/Packages
 echo 'deb [trusted=yes] file:/srv/debs ./' > "$base/etc/apt/sources.list"
 inside chroot /base python3 -m venv /usr/local  # This adds `python` and pip.
