@@ -26,15 +26,16 @@ needs_kubernetes = pytest.mark.skipif(not all(map(shutil.which, PROGRAMS)), reas
 class ControlPlane:
     """A Kubernetes API server with its etcd and controllers.
 
-    `environment` points kubectl and Helm at this server, and away from the user's own."""
+    `environment` points kubectl and Helm at this server, and away from the user's own. `flags` has further flags
+    for each program, and can add the scheduler."""
 
-    def __init__(self, directory: Path, stack: ExitStack) -> None:
+    def __init__(self, directory: Path, stack: ExitStack, flags: dict[str, str] | None = None) -> None:
         directory.mkdir()
-        self._directory, self._stack = directory, stack
+        self._directory, self._stack, self._flags = directory, stack, flags or {}
         etcd, etcd_peer, self.port = (reserve_port(stack) for _ in range(3))
         self._token = secrets.token_hex(16)
         ca = create_ca("kubernetes", 1)
-        server = issue(ca, member="api", hosts=[HOST], days=1)
+        server = issue(ca, member="api", hosts=[HOST, "10.96.0.1"], days=1)  # Pods use the second address.
         self.ca = ca.cert_pem.decode()
         self._context = ssl.create_default_context(cadata=self.ca)
         cluster = {"server": f"https://{HOST}:{self.port}", "certificate-authority": "ca.crt"}
@@ -67,9 +68,12 @@ class ControlPlane:
             " --controllers statefulset,deployment,replicaset,"
             "disruption,job,serviceaccount,garbagecollector,pvc-protection"
         )
+        if "kube-scheduler" in self._flags:
+            self._start("kube-scheduler")
 
     def _start(self, command: str) -> None:
         name, *arguments = command.split()
+        arguments += self._flags.get(name, "").split()
         with (self._directory / f"{name}.log").open("w") as log:
             options = {"cwd": self._directory, "env": self.environment, "stdout": log, "stderr": subprocess.STDOUT}
             process = self._stack.enter_context(spawn([shutil.which(name), *arguments], **options))
