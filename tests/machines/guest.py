@@ -12,6 +12,8 @@ from tests.support.cluster.harness import free_ports
 
 HANG_S = 600
 """An emulated CPU is over ten times slower than the host's."""
+FASTER = "norandmaps mitigations=off init_on_alloc=0 cryptomgr.notests systemd.mask=apparmor.service"
+"""Options for the kernel. With random addresses, QEMU would translate the shared libraries again for each process."""
 
 
 class Guest:
@@ -37,17 +39,18 @@ class Guest:
             -device virtio-net-pci,netdev=lan,mac=52:54:00:00:00:{self.number:02x},romfile=
         """.split()
         arguments += ["-kernel", self.disk / "vmlinuz", "-initrd", self.disk / "initrd.img"]
-        arguments += ["-append", "root=/dev/vda rw console=ttyS0 quiet mitigations=off cryptomgr.notests"]
+        arguments += ["-append", f"root=/dev/vda rw console=ttyS0 quiet {FASTER}"]
         # setpriv ends QEMU even if the test's process is killed.
         command = ["setpriv", "--pdeathsig=KILL", "qemu-system-x86_64", *arguments, *options]
         self.process = subprocess.Popen(command, cwd=self.directory, stdin=subprocess.DEVNULL)
 
     def wait_for_ssh(self):
         deadline = time.monotonic() + HANG_S
-        while self.run("true", check=False).returncode:
+        while subprocess.run(self.ssh("true"), stdin=subprocess.DEVNULL, capture_output=True).returncode:
             assert self.process.poll() is None, "QEMU has exited"
             assert time.monotonic() < deadline, (self.directory / "console").read_text(errors="replace")
             time.sleep(1)
+        print(f"{self.address} has booted after {time.monotonic() - deadline + HANG_S:.0f} s", flush=True)
 
     def ssh(self, script):
         """Return the command that runs `script` in root's login shell. The first failing line ends it."""
