@@ -4,13 +4,17 @@ A StatefulSet's own rolling update cannot do this. With the policy Parallel, it 
 OrderedReady, it starts no second pod until the first is ready, which needs a quorum.
 
 This uses the Eviction API, so the PodDisruptionBudget also refuses to stop a pod at the same moment as a drain.
+
+With the operator's folders, this must run in the image of 0.6.0 too. Without them, it also calls the image's `Release`.
 """
 
 import json
 import os
+import signal
 import ssl
 import sys
 import time
+from collections.abc import Callable
 from contextlib import closing
 from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
@@ -19,7 +23,8 @@ from typing import Any
 from kvnode.config.config import ConfigError, load
 
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-STATEFUL_SET = "/apis/apps/v1/namespaces/{}/statefulsets/kvnode"
+NAME = os.environ.get("NAME", "kvnode")
+STATEFUL_SET = f"/apis/apps/v1/namespaces/{{}}/statefulsets/{NAME}"
 PODS = "/api/v1/namespaces/{}/pods"
 POLL_S = 1
 TIMEOUT_S = 30
@@ -37,7 +42,8 @@ def request(method: str, path: str, body: object = None) -> Any:
         connection.request(method, path.format(namespace), json.dumps(body) if body else None, headers)
         response = connection.getresponse()
         if response.status >= 300:
-            raise HTTPException(response.read().decode(errors="replace").strip())
+            kind = FileNotFoundError if response.status == 404 else HTTPException
+            raise kind(response.read().decode(errors="replace").strip())
         return json.load(response)
 
 
@@ -81,9 +87,9 @@ def advance(ready_at: dict[str, float], now_s: float) -> str:
     status = stateful_set["status"]
     if status.get("observedGeneration") != stateful_set["metadata"]["generation"]:
         return "Waiting for the StatefulSet's controller."
-    listed = request("GET", f"{PODS}?labelSelector=app.kubernetes.io/name=kvnode")["items"]
+    listed = request("GET", f"{PODS}?labelSelector=app.kubernetes.io/name={NAME}")["items"]
     pods = {pod["metadata"]["name"]: pod for pod in listed}
-    names = [f"kvnode-{number}" for number in range(stateful_set["spec"]["replicas"])]
+    names = [f"{NAME}-{number}" for number in range(stateful_set["spec"]["replicas"])]
     down = [name for name in names if name not in pods or not is_ready(pods[name])]
     ready_at.update({name: now_s for name in names if name not in down or name not in ready_at})
     outdated = [
@@ -105,19 +111,42 @@ def advance(ready_at: dict[str, float], now_s: float) -> str:
     return f"Replacing {', '.join(chosen)}." if chosen else ""
 
 
+def start_release() -> Callable[[], bool]:
+    """Create the Secrets and restore. Return a function that scales, and says whether that is finished."""
+    try:
+        from kvnode.admin.errors import Refusal
+        from kvnode.admin.kubernetes.release import Release
+    except ModuleNotFoundError as error:
+        print(f"No pod was restarted, because these values need an image of kvnode 0.7.0 or newer: {error}")
+        sys.exit(2)
+    try:
+        release = Release(request, json.loads(os.environ["RELEASE"]), os.environ["JOB"])
+        release.start()
+    except Refusal as error:
+        print(f"The update has stopped: {error}")
+        sys.exit(2)
+    return release.scale
+
+
 def main() -> None:
+    signal.signal(signal.SIGTERM, lambda *_: os._exit(1))  # As PID 1, the process would ignore it.
     check_settings()
-    start_missing_pods()
+    scale = start_release() if "RELEASE" in os.environ else None
+    if not scale:
+        start_missing_pods()
     previous = ""
     ready_at: dict[str, float] = {}
     while True:
         try:
+            # These take turns, because each may remove what the other waits for, such as a broken pod.
+            if scale and scale():
+                scale = None
             line = advance(ready_at, time.monotonic())
         except (HTTPException, OSError) as error:
             line = f"Waiting for the API server: {error}"
-        if not line:
+        if not line and not scale:
             break
-        if line != previous:
+        if line and line != previous:
             print(previous := line)
         time.sleep(POLL_S)
     print("All pods are up to date.")

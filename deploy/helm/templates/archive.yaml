@@ -1,13 +1,14 @@
+{{- $name := include "kvnode.name" . }}
 {{- with .Values.archive }}
-{{- if .replicas }}
+{{- if or .replicas .location }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: kvnode-archive
+  name: {{ $name }}-archive
   labels:
-    app.kubernetes.io/name: kvnode-archive
+    app.kubernetes.io/name: {{ $name }}-archive
 spec:
-  replicas: {{ .replicas }}
+  replicas: {{ .replicas | default 1 }}
   # An archiver with wrong credentials exits within this time, so it does not replace one that works.
   minReadySeconds: {{ $.Values.minReadySeconds }}
   {{- if .claim }}
@@ -16,10 +17,10 @@ spec:
   {{- end }}
   selector:
     matchLabels:
-      app.kubernetes.io/name: kvnode-archive
+      app.kubernetes.io/name: {{ $name }}-archive
   template:
     metadata:
-      labels: {{ merge (dict "app.kubernetes.io/name" "kvnode-archive") .podLabels | toJson }}
+      labels: {{ merge (dict "app.kubernetes.io/name" (print $name "-archive")) .podLabels | toJson }}
     spec:
       {{- include "kvnode.pod" $ | nindent 6 }}
       serviceAccountName: {{ quote .serviceAccount }}
@@ -29,7 +30,8 @@ spec:
           {{- include "kvnode.container" $ | nindent 10 }}
           command: [sh, /opt/kvnode/archive.sh]
           env:
-            - {name: KVCLIENT_NODES, value: "kvnode.{{ $.Release.Namespace }}.svc:3000"}
+            - {name: KVCLIENT_NODES, value: "{{ $name }}.{{ $.Release.Namespace }}.svc:{{ include "kvnode.port" $ }}"}
+            {{- include "kvnode.archiveVariables" . | indent 12 }}
           {{- with .secret }}
           envFrom:
             - secretRef: {name: {{ quote . }}}
@@ -45,7 +47,7 @@ spec:
       volumes:
         - name: config
           secret:
-            secretName: kvnode-archive # `kvnode kubernetes push` writes it.
+            secretName: {{ $name }}-archive # The job or `kvnode kubernetes push` writes it.
             defaultMode: 0440
         {{- with .claim }}
         - name: archive

@@ -1,37 +1,38 @@
-# No name depends on the release, so a release of any name finds the namespace's volumes.
+{{- $name := include "kvnode.name" . }}
+{{- $port := include "kvnode.port" . | int }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: kvnode
+  name: {{ $name }}
   labels:
-    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/name: {{ $name }}
 spec:
-  serviceName: members
-  # Safety: `replicas` and the Secret belong to `kvnode kubernetes`, so that no rollback can change the members.
+  serviceName: {{ include "kvnode.headless" . }}
+  # Safety: Helm does not set `replicas`, because a pod may stop only after its member was removed.
   podManagementPolicy: Parallel # A new cluster elects a leader only after all members have started.
   updateStrategy:
     type: OnDelete # update.py replaces the pods.
   minReadySeconds: {{ .Values.minReadySeconds }}
   selector:
     matchLabels:
-      app.kubernetes.io/name: kvnode
+      app.kubernetes.io/name: {{ $name }}
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: kvnode
-      annotations: {{ toJson .Values.podAnnotations }}
+        app.kubernetes.io/name: {{ $name }}
+      annotations: {{ merge (dict "kubectl.kubernetes.io/default-container" "kvnode") .Values.podAnnotations | toJson }}
     spec:
       {{- include "kvnode.pod" . | nindent 6 }}
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 30
       affinity:
         podAntiAffinity:
-          {{- if .Values.onePodPerWorker }}
+          {{- if hasKey .Values "onePodPerWorker" | ternary .Values.onePodPerWorker .Values.namespace }}
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels:
-                  app.kubernetes.io/name: kvnode
+                  app.kubernetes.io/name: {{ $name }}
           {{- end }}
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
@@ -39,19 +40,32 @@ spec:
                 topologyKey: topology.kubernetes.io/zone
                 labelSelector:
                   matchLabels:
-                    app.kubernetes.io/name: kvnode
+                    app.kubernetes.io/name: {{ $name }}
+            {{- if not .Values.namespace }}
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/name: {{ $name }}
+            {{- end }}
       initContainers:
-        # `kvnode kubernetes restore` keeps the node from starting, and works on the volume through this container.
+        # A restore keeps the node from starting, and works on the volume through this container.
         - name: hold
+          {{- if .Values.namespace }}
           command: [sh, -c, "trap 'exit 1' TERM; while [ -e /etc/kvnode/hold ]; do sleep 1; done"]
+          {{- else }}
+          command: [sh, -c, "[ ! -e /etc/kvnode/hold ] || exec python -m kvnode.admin.kubernetes.delivery"]
+          {{- end }}
           {{- include "kvnode.member" . | nindent 10 }}
       containers:
         - name: kvnode
+          command: [kvnode, start]
           {{- include "kvnode.member" . | nindent 10 }}
           ports:
-            - {name: client, containerPort: 3000}
-            - {name: peer, containerPort: 13000}
-            - {name: sentinel, containerPort: 23000}
+            - {name: client, containerPort: {{ $port }}}
+            - {name: peer, containerPort: {{ add $port 10000 }}}
+            - {name: sentinel, containerPort: {{ add $port 20000 }}}
             - {name: http, containerPort: 8080}
           # /healthz also answers while the node loads its log, so a long start needs no longer limit.
           startupProbe:
@@ -76,8 +90,15 @@ spec:
       volumes:
         - name: config
           secret:
-            secretName: kvnode
+            secretName: {{ $name }}{{ if not .Values.namespace }}-members{{ end }}
             defaultMode: 0440
+        {{- if not .Values.namespace }}
+        - name: password
+          secret:
+            secretName: {{ .Values.existingSecret | default $name | quote }}
+            items: [{key: password, path: password}]
+            defaultMode: 0440
+        {{- end }}
         - name: tmp
           emptyDir: {}
   volumeClaimTemplates:
@@ -90,4 +111,4 @@ spec:
         {{- end }}
         resources:
           requests:
-            storage: {{ .Values.storage }}
+            storage: {{ .Values.storage | default "8Gi" }}

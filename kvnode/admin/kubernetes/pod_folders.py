@@ -21,35 +21,60 @@ from kvnode.config.config import Config
 from kvnode.config.members import Member, parse_member
 from kvnode.runtime.tls.contexts import TlsError, load_tls
 
-_NAMESPACE: Final = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
+_LABEL: Final = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
+NAME: Final = "kvnode"
+"""The name of the Secret and of the StatefulSet, if the operator has the folders."""
+HOLD: Final = "hold"
+"""While the members' Secret has this key, a new pod stays in the init container of the same name."""
 
 
-def pod_name(number: int) -> str:
-    return f"kvnode-{number}"
+@dataclass(frozen=True, slots=True)
+class Site:
+    """Where a cluster's pods are. `name` is that of the StatefulSet and of the clients' Service."""
+
+    namespace: str
+    name: str = NAME
+
+    @property
+    def headless_service(self) -> str:
+        return "members" if self.name == NAME else f"{self.name}-members"
+
+    def pod(self, number: int) -> str:
+        return f"{self.name}-{number}"
+
+    def member(self, id: str, number: int) -> Member:
+        port = 3000 if self.name == NAME else 6379
+        return parse_member(f"{id}={self.pod(number)}.{self.headless_service}.{self.namespace}.svc:{port}")
 
 
-def place_of(member: Member) -> tuple[str, int]:
-    """Return the namespace and the number of the member's pod. Raises Refusal."""
-    if not (found := re.fullmatch(rf"kvnode-([0-9]+)\.members\.({_NAMESPACE})\.svc(\..+)?", member.host)):
+def place_of(member: Member) -> tuple[Site, int]:
+    """Return the site and the number of the member's pod. Raises Refusal."""
+    if not (found := re.fullmatch(rf"({_LABEL})-([0-9]+)\.(?:\1-)?members\.({_LABEL})\.svc(\..+)?", member.host)):
         raise Refusal(f"{member.id} is at {member.host}, which is not a pod of the chart; check --folders")
-    return found[2], int(found[1])
+    return Site(found[3], found[1]), int(found[2])
 
 
-def _member(id: str, namespace: str, number: int) -> Member:
-    return parse_member(f"{id}={pod_name(number)}.members.{namespace}.svc:3000")
-
-
-def create(out: Path, namespace: str, image: str, replicas: int, hosts: Sequence[str], days: int, ca_days: int) -> None:
-    if not re.fullmatch(_NAMESPACE, namespace):
+def create(
+    out: Path,
+    namespace: str,
+    image: str,
+    replicas: int,
+    hosts: Sequence[str],
+    days: int,
+    ca_days: int,
+    name: str = NAME,
+) -> None:
+    if not re.fullmatch(_LABEL, namespace):
         raise Refusal(f"--namespace: {namespace!r} is not a name of up to 63 lowercase letters, digits and dashes")
     if not re.fullmatch(r"[!-~]+", image):
         raise Refusal(f"--image: {image!r} is not the name of an image")
-    cluster = ",".join(str(_member(pod_name(number), namespace, number)) for number in range(replicas))
+    site = Site(namespace, name)
+    cluster = ",".join(str(site.member(site.pod(number), number)) for number in range(replicas))
     configs = configure(cluster, "/var/lib/kvnode", listen="", cluster_name="", http="0.0.0.0:8080")
     domains = namespace, f"{namespace}.svc", f"{namespace}.svc.cluster.local"
     # A later member inherits the hosts that all certificates share, so the pods' other names are wildcards.
-    shared = ["kvnode", *(f"{name}.{domain}" for name in ("kvnode", "*.members") for domain in domains)]
-    write_folders(out, configs, [*shared, *hosts], days, ca_days, entry="localhost:3000")
+    shared = [name, *(f"{each}.{domain}" for each in (name, f"*.{site.headless_service}") for domain in domains)]
+    write_folders(out, configs, [*shared, *hosts], days, ca_days, entry=f"localhost:{configs[0].me.client_port}")
     write_chart_values(out, namespace, image)
 
 
@@ -60,7 +85,7 @@ class PodFolders:
     `configs` has the settings of each pod that has a folder, by the pod's number."""
 
     layout: Layout
-    namespace: str
+    site: Site
     cluster_name: str
     configs: dict[int, Config]
 
@@ -71,9 +96,9 @@ class PodFolders:
         layout = Layout(root)
         for folder in layout.node_directories():
             config = folder.load()
-            _, number = place_of(config.me)
+            site, number = place_of(config.me)
             if number in configs or folder.path != layout.node(config.id).path:
-                raise Refusal(f"{folder.path} is a second or misnamed folder for the pod {pod_name(number)}")
+                raise Refusal(f"{folder.path} is a second or misnamed folder for the pod {site.pod(number)}")
             configs[number] = config
         clusters = {(place_of(config.me)[0], config.cluster_name) for config in configs.values()}
         if len(clusters) != 1:
@@ -92,10 +117,8 @@ class PodFolders:
         """Return the pod's member. A new one has an unused id, so it gets its own certificate and data directory."""
         if number in self.configs:
             return self.configs[number].me
-        ids = chain([pod_name(number)], (f"{pod_name(number)}-v{version}" for version in count(2)))
-        return _member(
-            next(id for id in ids if id not in removed and not self.layout.knows(id)), self.namespace, number
-        )
+        ids = chain([pod := self.site.pod(number)], (f"{pod}-v{version}" for version in count(2)))
+        return self.site.member(next(id for id in ids if id not in removed and not self.layout.knows(id)), number)
 
     def archiver_needs(self) -> list[Path]:
         """Return the files without which the archiver cannot run.
@@ -119,12 +142,12 @@ class PodFolders:
     def secret_data(self) -> dict[str, bytes]:
         """Return the files for the pods. Raises Refusal if a node could not use them.
 
-        Safety: The CA's key and the local users' passwords stay out of Kubernetes."""
+        Safety: The CA's key and the local users' passwords stay out of the members' pods."""
         ca_cert, users = self.layout.operator.ca_cert, self.layout.operator.users
         paths = {path.name: path for path in (ca_cert, users)}
         for number, config in self.configs.items():
             folder = self.layout.node(config.id)
-            paths |= {pod_name(number) + path.suffix: path for path in (folder.config, folder.cert, folder.key)}
+            paths |= {self.site.pod(number) + path.suffix: path for path in (folder.config, folder.cert, folder.key)}
         try:
             data = {key: path.read_bytes() for key, path in paths.items()}
             for config in self.configs.values():

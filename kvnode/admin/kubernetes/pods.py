@@ -14,17 +14,13 @@ from kvnode.admin.cluster.retrying import Retrier
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.installation.layout import BACKUP_KEY, CA_CERT
 from kvnode.admin.kubernetes.kubectl import Kubectl
-from kvnode.admin.kubernetes.pod_folders import PodFolders, place_of, pod_name
+from kvnode.admin.kubernetes.pod_folders import HOLD, NAME, PodFolders, place_of
 from kvnode.admin.restore import restore_file
 from kvnode.admin.system import REAL_SYSTEM
 from kvnode.config.parsing import decode_file
 
-NAME: Final = "kvnode"
-"""The name of the Secret and of the StatefulSet."""
 ARCHIVER: Final = "kvnode-archive"
 """The name of the archiver's Secret and Deployment."""
-HOLD: Final = "hold"
-"""While the Secret has this key, a new pod stays in the init container of the same name."""
 START_TIMEOUT_S: Final = 600
 POLL_S: Final = 1
 
@@ -37,9 +33,12 @@ class Pods:
 
         Raises Refusal unless the folders are valid and belong to the Secret in kubectl's current context."""
         self._folders, self._say = PodFolders.read(root), say
+        self._site = self._folders.site
+        if self._site.name != NAME:
+            raise Refusal(f"{root} is a copy of the Secret {self._site.name}-folders; use `helm upgrade` instead")
         self._restore_file = self._folders.layout.operator.restore_file
         self._wanted = self._folders.secret_data()
-        self._kubectl = Kubectl(self._folders.namespace)
+        self._kubectl = Kubectl(self._site.namespace)
         # The image of 0.5.0 does not start without backup.key, so a Secret that has it keeps it.
         has_backup_key = BACKUP_KEY in self._kubectl.get("secret", ARCHIVER).get("data", {})
         self._archiver_files = self._folders.archiver_data(keeps_backup_key=has_backup_key)
@@ -52,7 +51,7 @@ class Pods:
         # Safety: Another cluster's files would lock its clients out, and outdated ones would stop its newer members.
         if secret and not _certificates(self._found) & _certificates(self._wanted):
             raise Refusal(
-                f"the Secret in the namespace {self._folders.namespace} has another CA than {root}, so it belongs to "
+                f"the Secret in the namespace {self._site.namespace} has another CA than {root}, so it belongs to "
                 "another cluster; check kubectl's context"
             )
         for id in _settings(self._found):
@@ -62,7 +61,7 @@ class Pods:
     def require_chart(self) -> None:
         if not self._is_installed:
             raise Refusal(
-                f"the namespace {self._folders.namespace} has no StatefulSet {NAME}; check kubectl's context, or "
+                f"the namespace {self._site.namespace} has no StatefulSet {NAME}; check kubectl's context, or "
                 "install the chart"
             )
 
@@ -93,7 +92,7 @@ class Pods:
         self._apply(self._wanted | {HOLD: b""})
         self._push_archiver()
         self._replace_pods()
-        for pod in [pod_name(place_of(member)[1]) for member in new.members]:
+        for pod in [self._site.pod(place_of(member)[1]) for member in new.members]:
             self._wait_until_held(pod)
             command = ["kvnode", "restore", "-", *["--undo"] * undo]
             with self._restore_file.open("rb") as file:
@@ -156,7 +155,7 @@ class Pods:
         if BACKUP_KEY in self._archiver_files:
             self._say(
                 "The archiver still has backup.key, which cannot be revoked. Once its image is newer than 0.5.0, run "
-                f"`kubectl -n {self._folders.namespace} delete secret {ARCHIVER}`, and push again. If the nodes "
+                f"`kubectl -n {self._site.namespace} delete secret {ARCHIVER}`, and push again. If the nodes "
                 "require client certificates, first see docs/reference/ARCHIVER_ACCESS.md."
             )
 
@@ -185,7 +184,7 @@ class Pods:
 
     def _report_gaps(self) -> None:
         replicas = self._folders.replicas
-        if gaps := [pod_name(number) for number in range(replicas) if number not in self._folders.configs]:
+        if gaps := [self._site.pod(number) for number in range(replicas) if number not in self._folders.configs]:
             self._say(f"There is no member for {', '.join(gaps)} until you run `kvnode kubernetes scale {replicas}`.")
 
 

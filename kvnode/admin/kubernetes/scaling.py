@@ -6,15 +6,17 @@ from collections.abc import Callable
 from pathlib import Path
 
 from kvnode.admin.errors import Refusal
-from kvnode.admin.kubernetes.pod_folders import PodFolders, pod_name
-from kvnode.admin.kubernetes.pods import Pods
+from kvnode.admin.kubernetes.pod_folders import PodFolders
 from kvnode.admin.members.changes import MemberSteps
 from kvnode.admin.members.history import ended_history
 
 
-def scale_to(replicas: int, root: Path, changes: MemberSteps, say: Callable[[str], None]) -> None:
-    """Give each of the first `replicas` pods a voter, and remove all other members."""
-    Pods(root, say).require_chart()
+def scale_to(
+    replicas: int, root: Path, changes: MemberSteps, push: Callable[[], None], say: Callable[[str], None]
+) -> None:
+    """Give each of the first `replicas` pods a voter, and remove all other members.
+
+    `push` gives the pods their files, and runs one for each folder."""
     folders, state = PodFolders.read(root), changes.cluster.state()
     numbers = {config.id: number for number, config in folders.configs.items()}
     if missing := state.members.keys() - numbers.keys():
@@ -26,16 +28,17 @@ def scale_to(replicas: int, root: Path, changes: MemberSteps, say: Callable[[str
     for id in sorted(surplus, key=lambda id: (id in state.roster.voters, id not in state.down, -numbers[id])):
         history = ended_history(changes.cluster.state().infos, id)
         changes.remove(id)
-        say(f"Removed {id}. Its data stays on the claim data-{pod_name(numbers[id])} until you delete that.\n{history}")
+        claim = f"data-{folders.site.pod(numbers[id])}"
+        say(f"Removed {id}. Its data stays on the claim {claim} until you delete that.\n{history}")
     changes.finish()
-    Pods(root, say).push()
+    push()
 
     for number in range(replicas):
         roster = changes.cluster.state().roster
         new = PodFolders.read(root).member_for(number, roster.removed)
         if new.id not in roster.voters:
             changes.prepare(new, must_resolve=False, may_dial=False)
-            Pods(root, say).push()
+            push()
             changes.add_learner(new)
             changes.add(new)
             say(f"{new.id} has caught up and votes.")

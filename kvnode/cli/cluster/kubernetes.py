@@ -30,7 +30,8 @@ _folders_option = click.option(
 def kubernetes() -> None:
     """Manage the members and the Secret of the chart in deploy/helm. Every command can be interrupted and repeated.
 
-    The commands run kubectl with its current context, in the namespace that `init` was given.
+    These commands are for those who keep the cluster's folders themselves; `helm install` alone needs none of them.
+    They run kubectl with its current context, in the namespace that `init` was given.
 
     \b
     Exit codes:
@@ -102,12 +103,14 @@ def scale(replicas: int, folders: Path | None, **options: Any) -> None:
     A pod that returns after a removal gets a new member id, certificate and data directory. No volume is deleted.
     To cancel an unfinished change, scale to the earlier number.
     """
+    from kvnode.admin.kubernetes.pods import Pods
     from kvnode.admin.kubernetes.scaling import scale_to
 
     root = _root(folders)
     # The instructions of `kvnode member` are for machines.
     with changing(root, say=lambda text: None, cluster=None, **options) as changes:
-        scale_to(replicas, root, changes, echo)
+        Pods(root, echo).require_chart()
+        scale_to(replicas, root, changes, lambda: Pods(root, echo).push(), echo)
 
 
 @kubernetes.command(short_help="Apply the result of `kvnode restore` to the pods.")

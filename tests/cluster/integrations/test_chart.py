@@ -7,11 +7,7 @@ import shutil
 import ssl
 import subprocess
 from base64 import b64decode
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from pathlib import Path
-from threading import Event
 
 import pytest
 
@@ -19,7 +15,7 @@ from tests.support.cluster.control_plane import needs_kubernetes
 from tests.support.cluster.deployed_archive import ACCESS_PAGE, archive_greeting, write_archive_env
 from tests.support.cluster.deployments import assert_is_secured, manual_commands
 from tests.support.cluster.harness import HANG_S, ROOT, Cluster, eventually
-from tests.support.cluster.pods import Kubernetes
+from tests.support.cluster.pods import Kubernetes, assert_serves, counting, delete
 from tests.support.cluster.s3_server import SECRET, S3Server
 from tests.support.releases import COMMITS, release_source
 
@@ -47,32 +43,6 @@ def assert_refused(pods: Kubernetes, line: str, reason: str) -> None:
     assert done.returncode != 0
     assert reason in done.stderr
     assert (pods.uids(), pods.objects("secrets").get("kvnode")) == before
-
-
-def assert_serves(pods: Kubernetes, replicas: int, greeting: bytes = b"hello") -> None:
-    pods.wait_for_ready(*range(replicas))
-    for name in pods.uids():
-        assert pods.client(name, **pods.credentials).get("greeting") == greeting
-
-
-@contextmanager
-def counting(pods: Kubernetes) -> Iterator[None]:
-    """Write through kvnode-0 without retries. Every write must succeed, and be applied once."""
-    client, done = pods.client("kvnode-0", **pods.credentials), Event()
-
-    def count() -> None:
-        total = client.incr("counter")
-        while not done.wait(0.05):
-            total += 1
-            assert client.incr("counter") == total
-
-    with ThreadPoolExecutor(1) as pool:
-        writer = pool.submit(count)
-        try:
-            yield
-        finally:
-            done.set()
-        writer.result()
 
 
 def test_three_five_three_and_five_members_and_a_lost_volume(pods: Kubernetes) -> None:
@@ -170,21 +140,6 @@ def test_an_update_waits_while_a_member_is_down_and_can_repair_it(pods: Kubernet
     assert_serves(pods, 3)
     for name in pods.ids:
         assert [*pods.client(name, **pods.credentials).config_get("retain_bytes").values()] == ["300000000"]
-
-
-def delete(pods: Kubernetes, names: str) -> None:
-    """Wait by UID, because the StatefulSet recreates the objects under the same names."""
-
-    def uids() -> set[str]:
-        done = pods.run(
-            f"kubectl -n kvnode get {names} --ignore-not-found --no-headers -o custom-columns=:metadata.uid"
-        )
-        assert done.returncode == 0, done.stderr
-        return set(done.stdout.split())
-
-    old = uids()
-    pods.check(f"kubectl -n kvnode delete {names} --wait=false")
-    eventually(lambda: old.isdisjoint(uids()), f"{names} are deleted", poll_s=0.2)
 
 
 def test_secrets_stay_private_and_files_and_backups_reach_the_pods(pods: Kubernetes) -> None:
@@ -343,3 +298,30 @@ def test_the_chart_adopts_the_manifests_of_0_4_0(tmp_path: Path, clusters: list[
     pods.check(f"{SHRINK}  # prints Voters: kvnode-0, kvnode-1-v2, kvnode-2.")
     assert_serves(pods, 3)
     pods.follow([f"{START_UPGRADE} --set memory=4Gi"])  # kubectl's earlier ownership of the field is no conflict.
+
+
+@pytest.mark.parametrize("values", ["-f kvnode-cluster/operator/values.yaml", "--reuse-values"])
+def test_an_installation_of_0_6_0_upgrades_with_its_values(
+    tmp_path: Path, clusters: list[Cluster], values: str
+) -> None:
+    release_source("0.6.0")
+    clusters.append(pods := Kubernetes(tmp_path))
+    archive = subprocess.check_output(["git", "archive", "--prefix=old/", COMMITS["0.6.0"], "deploy/helm"], cwd=ROOT)
+    subprocess.run(["tar", "-x"], input=archive, cwd=tmp_path, check=True)
+    pods.releases[""] = "0.6.0"
+    pods.replacements |= {"deploy/helm": "old/deploy/helm", ":0.7.0": ":0.6.0"}
+    pods.follow()
+    pods.check("kvclient set greeting hello")
+    del pods.replacements["deploy/helm"], pods.releases[""]
+
+    def names() -> tuple[object, ...]:
+        services = {name: each["spec"] for name, each in pods.objects("services").items()}
+        return services, pods.objects("secrets")["kvnode"], [*map(pods.volume, pods.ids)]
+
+    before, upgrade = names(), "helm upgrade kvnode deploy/helm -n kvnode --wait --wait-for-jobs"
+    assert_refused(pods, f"{upgrade} --set image=kvnode:new", "pass -f")
+    for image in "", " --set image=kvnode:new":
+        pods.follow([f"{upgrade} {values}{image}"])
+        assert_serves(pods, 3)
+        assert names() == before
+    pods.check(f"{GROW}  # prints kvnode-4 has caught up and votes")
