@@ -20,18 +20,20 @@ FROM python:3.13-slim-trixie
 # Health checks use redis-cli. Under the name redis-server, redis-check-rdb is a server, which reads Redis's old files.
 RUN apt-get update \
  && apt-get install --yes --no-install-recommends redis-tools \
- && rm -rf /var/lib/apt/lists/* /var/lib/redis \
- && install -d /usr/libexec/kvnode \
- && ln -s /usr/bin/redis-check-rdb /usr/libexec/kvnode/redis-server \
+ && rm -rf /var/lib/apt/lists/* /var/lib/redis
+# Scripts call Redis's entry point by its path. PATH has the wrappers first, and the real redis-server last.
+RUN install -d /opt/kvnode/wrappers /opt/kvnode/redis \
+ && ln -s /usr/bin/redis-check-rdb /opt/kvnode/redis/redis-server \
  && ln -s /usr/bin/redis-cli /usr/local/bin/valkey-cli \
- && for name in docker-entrypoint.sh redis-server valkey-server; do ln -s /opt/kvnode/entrypoint.py /usr/local/bin/$name; done
+ && for name in docker-entrypoint.sh redis-server valkey-server; do ln -s /opt/kvnode/entrypoint.py /usr/local/bin/$name; done \
+ && for name in kvnode kvclient; do ln -s /opt/kvnode/entrypoint.py /opt/kvnode/wrappers/$name; done
 # The modes let a container run as whichever user owns its key or its other files.
 RUN groupadd --gid 10001 kvnode \
  && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin kvnode \
  && install -d -o 10001 -g 10001 -m 770 /var/lib/kvnode \
- && install -d -o 10001 -g 10001 -m 1777 /data
+ && install -d -o 10001 -g 10001 -m 1777 /data /tls
 COPY --from=build /opt/kvnode /opt/kvnode
-ENV PATH=/opt/kvnode/bin:$PATH:/usr/libexec/kvnode \
+ENV PATH=/opt/kvnode/wrappers:/opt/kvnode/bin:$PATH:/opt/kvnode/redis \
     KVNODE_CONFIG=/etc/kvnode/kvnode.toml \
     KVNODE_CLOSE_WHEN_UNAVAILABLE=true \
     KVNODE_LISTEN=0.0.0.0 \

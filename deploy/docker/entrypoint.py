@@ -1,5 +1,5 @@
 #!/opt/kvnode/bin/python
-"""The image's entry point, which is also its `redis-server` and `valkey-server`.
+"""The image's entry point, which is also its `redis-server` and `valkey-server`, and wraps `kvnode` and `kvclient`.
 
     start, restore, …        a command of kvnode
     --flag …, FILE.conf …    the arguments of redis-server
@@ -9,28 +9,31 @@
 Only root can take over every volume that Redis has used. It does so before it listens, and then becomes the user 10001.
 """
 
+from __future__ import annotations
+
 import ctypes
 import os
 import stat
 import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import NoReturn
+from typing import TYPE_CHECKING, NoReturn
 
-from kvnode import cli
-from kvnode.config import single_node
-from kvnode.config.config import Config
+if TYPE_CHECKING:
+    from kvnode.config.config import Config
 
 USER = 10001
 PR_SET_DUMPABLE = 4
+PROGRAMS = Path("/opt/kvnode/bin")
 NODE_FOLDER = Path("/etc/kvnode")
 NODE_DATA = Path("/var/lib/kvnode")
 REDIS_DATA = Path("/data")
+OWN_DATA = "kvnode-data"
 BITNAMI = Path("/bitnami")
 OTHER_DATA = Path("/var/lib/redis")
 BITNAMI_FILES = Path("/opt/bitnami")
 ADDRESS_FILE = Path("/dev/shm/kvnode-address")
-"""probe.py reads it. Every start of a container has a new, writable /dev/shm."""
+"""The host and port of a node that stands in for Redis. Every start of a container has a new, writable /dev/shm."""
 START_VARIABLES = {
     "KVNODE_CONFIG": f"{NODE_FOLDER}/kvnode.toml",
     "KVNODE_HTTP": "0.0.0.0:8080",
@@ -41,19 +44,39 @@ START_VARIABLES = {
 
 
 def main(program: str, *arguments: str) -> NoReturn:
-    first = arguments[0] if arguments else "start" if has_node_files() else "-"
-    if Path(program).name in ("redis-server", "valkey-server"):
+    name = Path(program).name
+    if name in ("redis-server", "valkey-server"):
         serve_as_redis(*arguments)
-    if first in ("--help", "-h", "--version") or (first in cli.main.commands and first != "redis-server"):
-        become(USER, USER)
-        run("kvnode", *arguments or [first])
+    if name in ("kvnode", "kvclient"):
+        run_tool(name, *arguments)
+    from kvnode import cli
+
+    first = arguments[0] if arguments else "start" if has_node_files() else "-"
+    if first in ("--help", "-h", "--version", *cli.main.commands):
+        run_tool("kvnode", *arguments or [first])
     run(*["redis-server"] * (first.startswith("-") or first.endswith(".conf")), *arguments)
+
+
+def run_tool(name: str, *arguments: str) -> NoReturn:
+    """`docker exec` skips the entry point. Where a node stands in for Redis, the tools must find it and its data."""
+    if arguments[:1] == ("redis-server",) and name == "kvnode":
+        run(*arguments)
+    if arguments[:1] != ("start",) and not has_node_files():
+        del os.environ["KVNODE_CONFIG"]
+        with suppress(OSError):
+            host, port = ADDRESS_FILE.read_text().split()
+            os.environ.setdefault("KVCLIENT_NODES", f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
+        if Path.cwd() == NODE_DATA and (found := [path for path in volumes() if (path / OWN_DATA).exists()]):
+            os.chdir(found[0])
+    if name == "kvnode":  # Its tools may write to the data directory.
+        become(USER, USER)
+    run(str(PROGRAMS / name), *arguments)
 
 
 def has_node_files() -> bool:
     """Safety: A member whose folder is missing must fail, and not start as an empty Redis."""
     is_named = "KVNODE_ID" in os.environ or os.environ.get("KVNODE_CONFIG") != START_VARIABLES["KVNODE_CONFIG"]
-    return is_named or NODE_FOLDER.exists() or any(NODE_DATA.glob("*"))
+    return is_named or NODE_FOLDER.exists() or any(NODE_DATA.glob("**/identity"))
 
 
 def run(*command: str) -> NoReturn:
@@ -69,11 +92,13 @@ def fail(reason: str) -> NoReturn:
 
 
 def serve_as_redis(*arguments: str) -> NoReturn:
+    from kvnode import cli
+
     for name, value in START_VARIABLES.items():
         if os.environ.get(name) == value:
             del os.environ[name]
     if Path.cwd() == NODE_DATA:  # The container has no working directory of its own.
-        os.chdir(volume())
+        os.chdir(choose_volume())
     if not arguments:  # Bitnami's images read these without being told.
         names = "redis.conf", "valkey.conf", "overrides.conf"
         arguments = tuple(f"--include={path}" for name in names for path in BITNAMI_FILES.glob(f"*/mounted-etc/{name}"))
@@ -81,24 +106,27 @@ def serve_as_redis(*arguments: str) -> NoReturn:
     sys.exit(0)
 
 
-def volume() -> Path:
-    """Return the data directory of the image that this one replaces. Of these paths, only /data is in this image."""
+def volumes() -> list[Path]:
+    """Return the data directories of Redis's images that exist. Only the last is part of this image."""
+    return [path for path in (*BITNAMI.glob("*/data"), OTHER_DATA, REDIS_DATA) if path.is_dir()]
+
+
+def choose_volume() -> Path:
     with suppress(OSError):
         if BITNAMI.exists() and not any(BITNAMI.glob("*/data")):
             (next(BITNAMI.glob("valkey"), BITNAMI / "redis") / "data").mkdir(parents=True)
-    mounted = [path for path in (*BITNAMI.glob("*/data"), OTHER_DATA, REDIS_DATA) if path.is_dir()]
-    patterns = "*.rdb", "*.aof", "*/*.aof.manifest", str(single_node.PARENT)
-    used = [path for path in mounted if any(any(path.glob(each)) for each in patterns)]
+    patterns = "*.rdb", "*.aof", "*/*.aof.manifest", OWN_DATA
+    used = [path for path in volumes() if any(any(path.glob(each)) for each in patterns)]
     if len(used) > 1:
         fail(f"both {used[0]} and {used[1]} have data; make the right one the container's working directory")
-    return (used or mounted)[0]
+    return (used or volumes())[0]
 
 
 def before_serving(config: Config) -> None:
     """Give kvnode's own files to the user. Redis's files and their directory keep their owner and mode."""
+    host = "127.0.0.1" if config.listen in ("0.0.0.0", "::") else config.listen
     with suppress(OSError):
-        host = single_node.client_address(config.listen.replace("localhost", ""), config.me.client_port)
-        ADDRESS_FILE.write_text(f"{host.host} {host.port}")
+        ADDRESS_FILE.write_text(f"{host} {config.me.client_port}")
     if os.geteuid() == 0:
         own = config.data.absolute().parent
         found = own.parent.stat()

@@ -52,7 +52,7 @@ _TYPICAL: Final = re.compile(
     "|".join(["port|bind|dir|requirepass|aclfile|user|protected-mode|tls-port", *RENAMED, *_AT_RUNTIME, *_REASONS])
 )
 _DIRECTIVE: Final = re.compile(r"([a-z][a-z0-9_.-]*)\s+(.*)", re.IGNORECASE)
-_WORD: Final = re.compile(r"""(?a)\s*([^\s"']*)(?:"((?:[^"\\]|\\.)*+)"|'((?:\\'|[^'])*+)')?(?=\s|$)""")
+_WORD: Final = re.compile(r"""(?a)\s*+([^\s"']*)(?:"((?:[^"\\]|\\.)*+)"|'((?:\\'|[^'])*+)')?(?=\s|$)""")
 _ESCAPE: Final = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))")
 _TOML: Final = re.compile(r"\[|[\w.-]+\s*=")
 

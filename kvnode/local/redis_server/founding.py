@@ -25,7 +25,7 @@ from kvnode.admin.errors import Denied, Failure, NoAnswer, NotYet, Refusal
 from kvnode.admin.staging import staging_directory
 from kvnode.admin.system import REAL_SYSTEM
 from kvnode.config import single_node
-from kvnode.config.config import ENVIRONMENT_PREFIX, PASSWORD_VARIABLE, Config
+from kvnode.config.config import ENVIRONMENT_PREFIX, MIB, PASSWORD_VARIABLE, Config
 from kvnode.config.members import Member
 from kvnode.local import processes
 from kvnode.local.free_ports import is_taken
@@ -119,6 +119,12 @@ def _found(plan: Plan, files: list[Path], say: Callable[[str], None]) -> None:
                 for name, value in plan.logged.items():
                     if value != _DEFAULTS[name]:
                         client.execute(requests.command("CONFIG", "SET", name, value))
+                used = client.info("memory")["used_memory_dataset"]
+        if files and 0 < config.maxmemory < int(used):
+            say(
+                f"warning: the data needs {int(used) // MIB + 1} MiB in kvnode, which is above maxmemory. Unless you "
+                "raise that, the node evicts its cache or refuses writes"
+            )
         if digests(plan.redis_names.files()) != imported:
             raise Refusal("Redis's files changed during the import. Stop the server that writes them, and start again")
         if _has_data(config.data):

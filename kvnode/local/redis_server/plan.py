@@ -29,16 +29,14 @@ POLICY: Final = "maxmemory-policy"
 EVENTS: Final = events.SETTING.decode()
 _NO_REPLICAS: Final = "kvnode replicates only within its own cluster; see `kvnode member add`"
 _MISSING: Final = {
-    "loadmodule": ("", "kvnode has no modules"),
-    "replicaof": ("no one", _NO_REPLICAS),
-    "slaveof": ("no one", _NO_REPLICAS),
-    "min-replicas-to-write": ("0", _NO_REPLICAS),
-    "min-slaves-to-write": ("0", _NO_REPLICAS),
-    "sentinel": (None, "kvnode needs no separate Sentinel, because every node answers Sentinel clients"),
-    "unixsocket": ("", "kvnode has no Unix socket; connect the clients over TCP, and remove this"),
-    "daemonize": ("no", "a node runs in the foreground; start it with `&`, or as a service"),
+    "loadmodule": "kvnode has no modules",
+    **dict.fromkeys(("replicaof", "slaveof", "min-replicas-to-write", "min-slaves-to-write"), _NO_REPLICAS),
+    "sentinel": "kvnode needs no separate Sentinel, because every node answers Sentinel clients",
+    "unixsocket": "kvnode has no Unix socket; connect the clients over TCP, and remove this",
+    "daemonize": "a node runs in the foreground; start it with `&`, or as a service",
 }
-"""For each directive of a missing feature: the value that turns it off, and the error."""
+_OFF: Final = (("",), ("0",), ("no",), ("no", "one"))
+"""The values with which a directive asks for no feature."""
 _FILES: Final = {
     "aclfile": "acl_file",
     "tls-cert-file": "tls_cert_file",
@@ -146,8 +144,8 @@ def make_plan(directives: Sequence[Directive], environment: Mapping[str, str], w
 
 
 def _refuse_missing(given: _Directives) -> None:
-    for name, (off, reason) in _MISSING.items():
-        if (found := given.take_all(name)) and " ".join(found[-1].words).lower() != off:
+    for name, reason in _MISSING.items():
+        if (found := given.take_all(name)) and tuple(map(str.lower, found[-1].words)) not in _OFF:
             given.refuse(name, reason)
     if not (databases := given.take("databases", "16")).isdecimal() or int(databases) > 16:
         given.refuse("databases", "kvnode has 16 databases")
