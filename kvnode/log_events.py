@@ -12,8 +12,6 @@ REPLAYING_LOG: Final = "reading the log: this node takes part when it has read a
 LOG_REPLAYED: Final = "log read"
 REOPENING_LOG: Final = "opening the log anew"
 SERVING: Final = "serving"
-READY_AS_REDIS: Final = "Ready to accept connections"
-"""Scripts and Testcontainers wait for these words in Redis's log."""
 LISTENING_FOR_HTTP: Final = "listening for HTTP"
 LISTENING_FOR_SENTINEL: Final = "listening for Sentinel clients"
 LISTENING_ON_LOOPBACK: Final = (

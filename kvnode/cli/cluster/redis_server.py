@@ -6,6 +6,7 @@ import json
 import os
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
@@ -69,7 +70,9 @@ def redis_server(before_serving: Callable[[Config], None] | None, arguments: Seq
             return False
         for fields in differences(plan, node.applier.keyspace.settings):
             logger.warning(log_events.FLAG_IGNORED, **fields)
-        logger.info(log_events.READY_AS_REDIS, port=plan.config.me.client_port, data=plan.config.data.absolute())
+        place = f"port {plan.config.me.client_port}, with the data in {plan.config.data.absolute()}"
+        with suppress(OSError):  # Scripts and Testcontainers wait for Redis's words on standard output.
+            os.write(1, os.fsencode(f"Ready to accept connections on {place}\n"))
         return True
 
     run_node(plan.config, plan.load, plan.environment, on_serving, users=plan.users)

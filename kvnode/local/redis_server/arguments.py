@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from kvnode.access.rules import as_utf8
 from kvnode.config.config import PASSWORD_VARIABLE, ConfigError
 from kvnode.config.parsing import clean, decode_file, parse_password
 from kvnode.config.redis_conf import split_words
@@ -76,12 +77,12 @@ def _read_flags(arguments: Sequence[str]) -> Iterator[Directive]:
 
 def _read_file(name: str, depth: int) -> Iterator[Directive]:
     try:
-        text = decode_file(sys.stdin.buffer.read() if name == "-" else Path(name).read_bytes())
+        lines = as_utf8(sys.stdin.buffer.read() if name == "-" else Path(name).read_bytes()).splitlines()
     except IsADirectoryError:
         raise ConfigError([f"{name} is a directory, which Docker mounts if the file is missing on the host"]) from None
     except (OSError, ValueError) as error:
         raise ConfigError([f"cannot read {name}: {getattr(error, 'strerror', error)}"]) from None
-    for number, line in enumerate(text.split("\n"), 1):
+    for number, line in enumerate(map(os.fsdecode, lines), 1):
         place = f"line {number} of {'standard input' if name == '-' else name}"
         if line.lstrip().startswith("#") or not (words := _split(line, place)):
             continue

@@ -27,18 +27,23 @@ class StandIn(Cluster):
         return [*program("kvnode"), "redis-server", *map(str, flags)]
 
     def serve(self, **flags):
-        """Start the node again, and return its log."""
-        self.kill(*self.running)
-        self.output("single").unlink(missing_ok=True)
-        self.start(**flags)
-        self.wait_for_log("single", "Ready to accept connections")
-        return self.log_text("single")
+        log = self._start_again(flags)
+        assert self.running, log
+        return log
 
     def refusal(self, **flags):
+        log = self._start_again(flags)
+        assert not self.running, log
+        assert self.wait_for_exit("single") == 2, log
+        return log
+
+    def _start_again(self, flags):
+        """Return the log, once the node serves or has exited."""
         self.kill(*self.running)
-        code, error = self.refused_start("single", **flags)
-        assert code == 2, error
-        return error
+        self.output("single").unlink(missing_ok=True)
+        self.launch("single", **flags)
+        eventually(lambda: not self.running or "Ready to accept" in self.log_text("single"), "the node has started")
+        return self.log_text("single")
 
 
 @pytest.fixture

@@ -52,6 +52,8 @@ def test_flags_override_the_file_and_its_includes_which_override_variables():
         ("", r"requirepass a\b#c", {}, rb"a\b#c"),
         ("", r'requirepass "a\"\xff\n"', {}, b'a"\xff\n'),
         ("", r"requirepass 'it\'s'", {}, b"it's"),
+        ("", "requirepass pä".encode("utf-16"), {}, "pä".encode()),
+        ("", b"# caf\xe9\rrequirepass caf\xe9", {}, b"caf\xe9"),
         ("", None, {"REDIS_PASSWORD": "pässword\r"}, "pässword".encode()),
         ("", None, {"REDIS_PASSWORD": "", "VALKEY_PASSWORD_FILE": "file"}, b"saved"),
         ("", "requirepass old\nuser default on >new", {}, b"new"),
@@ -101,7 +103,6 @@ def test_each_ignored_directive_is_named_once_without_its_value():
         ("", 'password = "secret"', "is not a directive"),
         ("", "include redis.conf", "include each other"),
         ("", "user app on >secret +nothing", "user in line 1 of redis.conf: rule 3"),
-        ("", "requirepass secret".encode("utf-16"), "save it as UTF-8"),
     ],
 )
 def test_what_cannot_be_honored_is_an_error_without_the_password(arguments, conf, reason):
