@@ -79,7 +79,10 @@ def copy_source(target, release=None):
 def install_kvnode(root, source):
     """Follow the manual in a chroot, which takes seconds instead of an emulated CPU's minutes. There is no compiler."""
     *commands, profile = manual_commands("Install", "THREE_MACHINES.md")
-    script = "\n".join([f"cd {source}", *commands])
+    # An upgrade in the guest takes half as long if pip needs no build environment. The value `false` turns that off.
+    pip = "/opt/kvnode/bin/pip"
+    faster = [f"{pip} install --upgrade setuptools", f"{pip} config --site set install.no-build-isolation false"]
+    script = "\n".join([f"cd {source}", *commands, *faster])
     on_host(shutil.which("chroot"), root, "sh", "-euc", script, env={"PATH": "/usr/bin", "HOME": "/root"})
     with (root / "root/.profile").open("a") as file:
         print(profile, file=file)
