@@ -1,7 +1,7 @@
 """Takes a restore file from the chart's job to a member's volume, through the peer port of the stopped node.
 
-The init container `hold` runs this module. The job sends _HEADER and the file. The container passes the file to `kvnode
-restore -`, and answers with that command's exit code as one byte, and its output.
+The init container `hold` runs this module. It sends _GREETING, and the job sends _HEADER and the file. The container
+passes the file to `kvnode restore -`, and answers with that command's exit code as one byte, and its output.
 
 Safety: Both sides must have the member's own key. The CA has also certified the archiver, which may only read.
 """
@@ -24,6 +24,8 @@ from kvnode.admin.errors import Refusal
 from kvnode.admin.kubernetes.pod_folders import HOLD
 from kvnode.config.config import Config, load
 
+_GREETING: Final = b"kvnode hold 1\n"
+"""Safety: The answer of a running node must not be taken for a finished restore."""
 _HEADER: Final = struct.Struct(">?Q")
 """Whether to undo the restore, and the size of the file."""
 _HANDSHAKE_S: Final = 5
@@ -49,6 +51,8 @@ def send(config: Config, file: Path, before: Callable[[], None], *, undo: bool) 
     """Return the member's report. `before` is called once the member is reached. Raises OSError or Refusal."""
     plain = socket.create_connection((config.me.peer_host, config.me.peer_port), _HANDSHAKE_S)
     with plain, _secure(plain, config, is_server=False) as connection, connection.makefile("rwb") as stream:
+        if stream.read(len(_GREETING)) != _GREETING:
+            raise ConnectionError("its node is still running")
         before()
         stream.write(_HEADER.pack(undo, file.stat().st_size))
         with file.open("rb") as source:
@@ -63,6 +67,7 @@ def send(config: Config, file: Path, before: Callable[[], None], *, undo: bool) 
 
 
 def _receive(connection: ssl.SSLSocket) -> None:
+    connection.sendall(_GREETING)
     with connection.makefile("rb") as stream:
         undo, size = _HEADER.unpack(stream.read(_HEADER.size))
         command, pipe = ["kvnode", "restore", "-", *["--undo"] * undo], subprocess.PIPE

@@ -150,7 +150,8 @@ class Release:
         self._progress.replicas = replicas or self._progress.replicas
 
     def _running_pods(self) -> list[Any]:
-        return [pod for pod in self._api.pods().values() if pod["status"].get("phase") == "Running"]
+        pods = [pod for pod in self._api.pods().values() if "deletionTimestamp" not in pod["metadata"]]
+        return [pod for pod in pods if pod["status"].get("phase") == "Running"]
 
     def _provide_password(self) -> None:
         name = self._values["existingSecret"] or self._name

@@ -37,13 +37,18 @@ def test_only_the_key_of_the_member_delivers_a_restore(tmp_path):
             with suppress(OSError), context.wrap_socket(socket.socket(), server_hostname=HOST) as connection:
                 connection.settimeout(HANG_S)
                 connection.connect((HOST, config.me.peer_port))
-                connection.sendall(bytes(9))  # An empty file.
-                return connection.recv(1)
+                return connection.recv(100)
 
-        assert eventually(lambda: answer(folder.cert, folder.key), "the pod answers") == b"\2"
+        assert eventually(lambda: answer(folder.cert, folder.key), "the pod answers").startswith(b"kvnode hold")
         assert not answer()
         assert not answer(operator.backup_cert, operator.backup_key)
         with pytest.raises(Refusal, match=r"A was not restored: .* not an intact"):
             send(config, file, lambda: None, undo=False)
         hold.unlink()
         assert process.wait(HANG_S) == 0
+
+        node = stack.enter_context(spawn([sys.executable, "-m", "kvnode", "start"], env=environment))
+        stack.callback(node.kill)
+        eventually(lambda: (config.data / "identity").exists(), "the node runs")
+        with pytest.raises(ConnectionError, match="still running"):
+            send(config, file, pytest.fail, undo=False)

@@ -56,9 +56,9 @@ class Releases(Kubernetes):
         return self.log_text("update")[since:]
 
     def assert_job_refuses(self, line: str, reason: str) -> None:
-        before, since = self.uids(), len(self.log_text("update"))
-        assert self.run(f"{line} {WAIT}").returncode != 0
-        assert reason in self.log_text("update")[since:]
+        before = self.uids()
+        self.await_job(line, reason)
+        self.check("kubectl wait job --all --for condition=failed --timeout 60s")
         assert self.uids() == before
 
     def through_url(self, url: str, call: str) -> str:
@@ -131,6 +131,7 @@ def test_no_upgrade_replaces_a_secret(pods: Releases) -> None:
     pods.assert_job_refuses(f"{UPGRADE} --set existingSecret=other", f"password from the Secret {NAME}")
     pods.check(f"kubectl get secret {NAME}-folders -o yaml > copy.yaml; kubectl delete secret {NAME}-folders")
     pods.assert_job_refuses(f"{UPGRADE} --set existingSecret=", "is missing")
+    assert "Failed" in pods.run(f"{UPGRADE} {WAIT} --timeout 60s").stderr
     pods.check("kubectl create -f copy.yaml")
     assert pods.held_secrets() == held
 
@@ -274,7 +275,16 @@ def test_a_restore_runs_once_and_can_be_canceled(s3: S3Server, pods: Releases) -
     assert SECRET not in pods.run("helm get all jobs").stdout + pods.log_text("update")
 
 
-def test_a_lost_quorum_is_restored_from_the_survivor(pods: Releases) -> None:
+def test_a_backup_on_a_volume_and_a_survivor_are_restored(pods: Releases) -> None:
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    pods.api.request("POST", "kvnode/persistentvolumeclaims", {"metadata": {"name": "data-backups"}, "spec": claim})
+    pods.volume("backups").mkdir()
+    pods.check(f"kubectl exec {NAME}-0 -- kvnode backup {pods.volume('backups')}/first.backup")
+    pods.check(GREET.replace("hello", "mistake"))
+    source = "archive.claim=data-backups,restore.arguments=/mnt/archive/first.backup"
+    pods.await_job(f"{RESTORE} --set restore.name=first,{source}", "1 key from")
+    assert_serves(pods, 3)
+
     delete(pods, f"pvc/data-{NAME}-{{1,2}} pod/{NAME}-{{1,2}}")
     pods.wait_for_ready()
     eventually(lambda: all("may_vote" in (pods.maybe_info(id) or ()) for id in pods.ids), "the empty members run")
