@@ -15,7 +15,7 @@ from tests.support.releases import ROOT
 FREEZE_CHECKPOINT = """
 node=$(systemctl show --property MainPID --value kvnode)
 exec 3<> <(:)
-is_writing() { for file in /var/lib/kvnode/*/checkpoints/*[0-9].tmp; do [ ! -s "$file" ] || return 0; done; false; }
+is_writing() { [ -s /var/lib/kvnode/?/checkpoints/*.checkpoint.tmp ]; }
 until is_writing; do read -t 0.01 -u 3 || :; done
 while read pid; do [ $pid = $node ] || kill -STOP $pid; done < /sys/fs/cgroup/system.slice/kvnode.service/cgroup.procs
 is_writing
