@@ -68,6 +68,8 @@ def run_tool(name: str, *arguments: str) -> NoReturn:
             os.environ.setdefault("KVCLIENT_NODES", f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
         if Path.cwd() == NODE_DATA and (found := [path for path in volumes() if (path / OWN_DATA).exists()]):
             os.chdir(found[0])
+            if name == "kvnode":
+                take_over(found[0] / OWN_DATA)
     if name == "kvnode":  # Its tools may write to the data directory.
         become(USER, USER)
     run(str(PROGRAMS / name), *arguments)
@@ -123,12 +125,15 @@ def choose_volume() -> Path:
 
 
 def before_serving(config: Config) -> None:
-    """Give kvnode's own files to the user. Redis's files and their directory keep their owner and mode."""
     host = "127.0.0.1" if config.listen in ("0.0.0.0", "::") else config.listen
     with suppress(OSError):
         ADDRESS_FILE.write_text(f"{host} {config.me.client_port}")
+    take_over(config.data.absolute().parent)
+
+
+def take_over(own: Path) -> None:
+    """Give kvnode's own files to the user, and become it. Redis's files and directory keep their owner and mode."""
     if os.geteuid() == 0:
-        own = config.data.absolute().parent
         found = own.parent.stat()
         user = (USER, USER) if found.st_mode & stat.S_IXOTH else (found.st_uid, found.st_gid)
         with suppress(OSError):  # Some shared file systems have no owners. Otherwise the node names the cause.

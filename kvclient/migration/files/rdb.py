@@ -283,6 +283,8 @@ def _load_with(program: str, path: Path, sandbox: _Sandbox) -> str:
         cause = "kvnode has no modules. Load the file in a server that has them, and import from that server's URL"
     elif "databases" in reason:
         cause = "Load the file in a server with enough databases, and import from that server's URL"
+    elif "RDB format version" in reason:
+        raise _Unsuitable(reason)
     elif re.search("AOF|append only file", reason):
         cause = "A part is missing or corrupt, or has a command that this server lacks. Check it with redis-check-aof"
     elif "Loading RDB" in log or "Short read" in log:

@@ -91,7 +91,10 @@ class LocalCluster:
                 lines.append(swap_in(read_header(stream), stream, id, place, partial(self._store_name, new)))
         start = "the cluster with `kvnode cluster`"
         if new.member_ids == (single_node.ID,):
-            start = f"the node with `kvnode start --port {new.members[0].client_port}`, without --join or --cluster"
+            start = (
+                f"the node with `kvnode start --port {new.members[0].client_port}` and its usual options, or with its "
+                "`redis-server` command, but without --join or --cluster"
+            )
         return [*lines, f"Start {start}. It needs no cluster name."]
 
     def _store_name(self, new: NewCluster) -> None:

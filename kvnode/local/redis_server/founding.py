@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import secrets
 import shlex
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping
@@ -22,6 +23,7 @@ from kvclient import KVClient, KVError, requests
 from kvclient.credentials import Credentials
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.errors import Denied, Failure, NoAnswer, NotYet, Refusal
+from kvnode.admin.formatting import moment
 from kvnode.admin.staging import staging_directory
 from kvnode.admin.system import REAL_SYSTEM
 from kvnode.config import single_node
@@ -34,7 +36,7 @@ from kvnode.local.ports import HOST, reserve_port
 from kvnode.local.readiness import PROBE_SECONDS, wait_and_report
 from kvnode.local.redis_server.plan import EVENTS, POLICY, Plan
 from kvnode.local.redis_server.redis_files import digests
-from kvnode.log.directory import LOCK, is_ignored_file
+from kvnode.log.directory import CLUSTER_NAME, LOCK, is_ignored_file
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL, make_directories, replace_durably
 from kvnode.store.setting_names import config_in
@@ -96,12 +98,15 @@ def _require_imported(config: Config, files: list[Path]) -> None:
     record = _record_of(config)
     imported = record.read_text(errors="replace").splitlines() if record.exists() else []
     if new := [path for path, digest in zip(files, digests(files), strict=True) if digest not in imported]:
-        again = f"move {config.data.absolute()} away" if _has_data(config.data) else "start a single node"
+        again = f"move {config.data.absolute().parent} away" if _has_data(config.data) else "start a single node"
         raise Refusal(
             f"{new[0].absolute()} has not been imported in its present state, so it may have writes that this node "
-            f"lacks. To serve Redis's data, {again}. To serve the cluster's data, move away: "
-            f"{shlex.join(str(path.absolute()) for path in files)}"
+            f"lacks. To serve Redis's data, {again}. To serve the cluster's data, move away: {_listed(files)}"
         )
+
+
+def _listed(files: list[Path]) -> str:
+    return shlex.join(str(path.absolute()) for path in files)
 
 
 def _found(plan: Plan, files: list[Path], say: Callable[[str], None]) -> None:
@@ -109,21 +114,30 @@ def _found(plan: Plan, files: list[Path], say: Callable[[str], None]) -> None:
     if files and is_taken(config.listen, config.me.client_port):
         raise Refusal(f"port {config.me.client_port} is in use. Stop Redis first, so that its files are final")
     with staging_directory(config.data.absolute()) as staging:
+        needed = 2 * sum(path.stat().st_size for path in files)
+        if (free := shutil.disk_usage(staging).free) < needed:
+            raise Refusal(
+                f"the import needs at least {needed // MIB + 1} MiB on the disk of {config.data.absolute()}, for a "
+                f"copy of Redis's files and for the log, but {free // MIB} MiB are free"
+            )
         imported = digests(files)
         source = plan.redis_names.source(staging) if files else None
+        if (name_file := config.data.with_name(CLUSTER_NAME)).exists():  # An earlier restore has named the cluster.
+            shutil.copy(name_file, staging)
         with _temporary_node(config, staging, say) as (address, password):
             if source is not None:
-                say(f"importing Redis's {source.name}; the port opens when that is done")
+                written = moment(int(max(path.stat().st_mtime for path in files) * 1000))
+                say(f"importing Redis's {source.name}, last written at {written}; the port opens when that is done")
                 _import(source, address, password, staging)
             with KVClient([address], password=password) as client:
                 for name, value in plan.logged.items():
                     if value != _DEFAULTS[name]:
                         client.execute(requests.command("CONFIG", "SET", name, value))
                 used = client.info("memory")["used_memory_dataset"]
-        if files and 0 < config.maxmemory < int(used):
-            say(
-                f"warning: the data needs {int(used) // MIB + 1} MiB in kvnode, which is above maxmemory. Unless you "
-                "raise that, the node evicts its cache or refuses writes"
+        if files and 0 < config.maxmemory < int(used):  # Safety: An eviction policy could delete jobs that Redis kept.
+            raise Refusal(
+                f"Redis's data needs {int(used) // MIB + 1}mb in kvnode, so the node would evict keys or refuse writes "
+                f"at once. Raise --maxmemory well above that. If it is only a cache, move away: {_listed(files)}"
             )
         if digests(plan.redis_names.files()) != imported:
             raise Refusal("Redis's files changed during the import. Stop the server that writes them, and start again")

@@ -32,8 +32,8 @@ _MISSING: Final = {
     "loadmodule": "kvnode has no modules",
     **dict.fromkeys(("replicaof", "slaveof", "min-replicas-to-write", "min-slaves-to-write"), _NO_REPLICAS),
     "sentinel": "kvnode needs no separate Sentinel, because every node answers Sentinel clients",
-    "unixsocket": "kvnode has no Unix socket; connect the clients over TCP, and remove this",
-    "daemonize": "a node runs in the foreground; start it with `&`, or as a service",
+    "unixsocket": "kvnode has no Unix socket; connect the clients over TCP, and pass `--unixsocket ''`",
+    "daemonize": "a node runs in the foreground; pass `--daemonize no`, and start it with `&` or as a service",
 }
 _OFF: Final = (("",), ("0",), ("no",), ("no", "one"))
 """The values with which a directive asks for no feature."""

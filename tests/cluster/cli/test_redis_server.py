@@ -1,14 +1,18 @@
 """Runs `kvnode redis-server` on the files that a real Redis has left."""
 
 import os
+import re
 import shutil
 import socket
-from contextlib import closing
+import subprocess
+from contextlib import ExitStack, closing
+from pathlib import Path
 
 import pytest
 import redis
 
-from tests.support.cluster.harness import HOST, Cluster, eventually, program
+from kvnode.local.processes import spawn
+from tests.support.cluster.harness import HOST, Cluster, eventually, free_ports, program
 from tests.support.cluster.redis_data import left_by_redis, state_of
 from tests.support.redis_server import require_redis
 
@@ -20,9 +24,10 @@ class StandIn(Cluster):
         super().__init__(directory, ["single"])
         self.volume = directory / "volume"
         self.volume.mkdir()
+        self.port = f"{self.client_ports['single']}/{self.peer_ports['single']}"
 
-    def command(self, id, **options):
-        own = {"port": f"{self.client_ports[id]}/{self.peer_ports[id]}", "bind": HOST, "dir": self.volume}
+    def command(self, id, /, **options):
+        own = {"port": self.port, "bind": HOST, "dir": self.volume}
         flags = [word for name, value in (own | options).items() for word in ("--" + name.replace("_", "-"), value)]
         return [*program("kvnode"), "redis-server", *map(str, flags)]
 
@@ -52,10 +57,17 @@ def node(tmp_path):
         yield made
 
 
+def tool(node, *arguments):
+    environment = node.environment("single") | {"KVCLIENT_NODES": f"{HOST}:{node.client_ports['single']}"}
+    done = subprocess.run([*program("kvnode"), *arguments], cwd=node.volume, env=environment, capture_output=True)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.decode()
+
+
 @pytest.mark.parametrize("release", ["7.0", "7.4"])
 @pytest.mark.parametrize("appendonly", ["yes", "no"])
 def test_redis_files_are_imported_once_and_stay_unchanged(node, appendonly, release):
-    node.environments["single"] = {"PATH": f"{os.path.dirname(require_redis(release))}:{os.environ['PATH']}"}  # noqa: PTH120
+    node.environments["single"] = {"PATH": f"{Path(require_redis(release)).parent}:{os.environ['PATH']}"}
     left_by_redis(node.volume, appendonly=True, release=release)
     before = state_of(node.volume)
     node.serve(appendonly=appendonly)
@@ -84,6 +96,11 @@ def test_data_that_redis_has_written_since_the_import_is_not_hidden(node):
     left_by_redis(node.volume)
     node.serve()
     node.client("single").set("runs", 10)
+    tool(node, "backup", "first.backup")
+    node.kill("single")
+    tool(node, "restore", "first.backup", "--port", node.port)
+    node.serve()
+    assert node.client("single").get("runs") == b"10"
     left_by_redis(node.volume)
     assert "dump.rdb has not been imported in its present state" in node.refusal()
     (node.volume / "kvnode-data/single").rename(node.directory / "aside")
@@ -142,6 +159,40 @@ def test_the_import_waits_for_redis_to_stop_and_needs_a_real_one(node):
     assert "kvclient import redis://" in error
 
 
+def test_an_append_only_file_of_a_later_redis_is_not_called_corrupt(node):
+    left_by_redis(node.volume, appendonly=True, release="7.4")
+    node.environments["single"] = {"PATH": str(Path(require_redis("7.0")).parent)}
+    assert "Install Redis 7.4 or later" in node.refusal(appendonly="yes")
+
+
+def test_a_lack_of_disk_space_is_reported_before_the_import(node):
+    with (node.volume / "dump.rdb").open("wb") as sparse:
+        sparse.truncate(shutil.disk_usage(node.volume).total)
+    assert "MiB are free" in node.refusal()
+
+
+def test_the_node_grows_to_three_and_is_restored_from_the_last_survivor(node):
+    left_by_redis(node.volume)
+    node.serve()
+    ports = {"single": node.port} | {id: "{}/{}".format(*free_ports(2)) for id in "BC"}
+    cluster_id = re.search(r"Cluster id: (\w+)", tool(node, "member", "list"))[1]
+    grown = {"cluster": ",".join(f"{id}={HOST}:{port}" for id, port in ports.items()), "join": cluster_id}
+    with ExitStack() as stack:
+        for id in "BC":
+            (node.directory / id).mkdir()
+            command = node.command("single", id=id, dir=node.directory / id, **grown)
+            stack.callback(stack.enter_context(spawn(command, env=node.environment("single"))).kill)
+        node.serve(**grown)
+        for id in "BC":
+            tool(node, "member", "add", f"{id}={HOST}:{ports[id]}")
+        node.kill("single")
+        with redis.Redis(HOST, int(ports["B"].partition("/")[0])) as follower:
+            assert follower.incr("runs") == 2
+    tool(node, "restore", str(node.directory / "B/kvnode-data/B"), "--port", node.port)
+    node.serve()
+    assert node.client("single").get("runs") == b"2"
+
+
 def test_an_import_that_is_killed_begins_again(node):
     left_by_redis(node.volume, keys=30_000)
     node.launch("single")
@@ -149,7 +200,8 @@ def test_an_import_that_is_killed_begins_again(node):
     eventually(lambda: any(node.volume.glob("kvnode-data/*.unfinished/kvclient-rdb-*")), "the import has begun")
     node.kill("single")
     assert not (node.volume / "kvnode-data/single").exists()
-    assert "which is above maxmemory" in node.serve(maxmemory="1mb")
+    assert "Raise --maxmemory" in node.refusal(maxmemory="1mb", maxmemory_policy="allkeys-lru")
+    node.serve(maxmemory="100mb")
     assert node.client("single").dbsize() == 30_002
 
 

@@ -69,6 +69,19 @@ def test_the_guides_service_takes_over_a_volume_of_redis(path, owner, tmp_path, 
     assert (volume.stat().st_uid, volume.stat().st_mode & 0o777) == (owner, 0o755)
 
 
+def test_a_backup_that_root_has_copied_to_the_volume_is_restored(tmp_path, volume):
+    with Container(tmp_path, volumes={"/data": volume}) as container:
+        container.wait_until_ready().run("redis-cli", "set", "key", "old")
+        done = container.run("sh", "-c", "kvnode backup /dev/shm/b && cp /dev/shm/b /data/kvnode-data/kvnode.backup")
+        assert done.returncode == 0, done.stderr
+        container.run("redis-cli", "set", "key", "new")
+    (restore,) = re.findall(r"run --rm redis (restore .*)", "".join(blocks("docs/start/REPLACE_REDIS.md", "sh")))
+    with Container(tmp_path, restore.split(), volumes={"/data": volume}) as container:
+        assert container.wait_for_exit() == 0, container.log
+    with Container(tmp_path, volumes={"/data": volume}) as container:
+        assert container.wait_until_ready().run("redis-cli", "get", "key").stdout == "old\n"
+
+
 def test_without_a_password_only_the_container_itself_is_served(tmp_path, volume):
     with Container(tmp_path, volumes={"/data": volume}) as container:
         container.wait_until_ready()
