@@ -44,6 +44,8 @@ class Releases(Kubernetes):
 
     def log_in(self, secret: str = NAME) -> None:
         self.credentials = {"password": self.secret(secret)["password"].decode()}
+        for id in self.ids:
+            self._close_probe(id)
 
     def held_secrets(self) -> tuple[object, ...]:
         return self.secret(NAME), self.secret(f"{NAME}-members"), self.secret(f"{NAME}-archive")
@@ -266,8 +268,8 @@ def test_a_restore_runs_once_and_can_be_canceled(s3: S3Server, pods: Releases) -
 
     archive_greeting(pods, "later")
     for line in (
-        f"{RESTORE}",
-        f"{UPGRADE} --set restore.name=,restore.arguments= {WAIT}",
+        RESTORE,
+        f"{UPDATE} --set restore.name=,restore.arguments=",
         f"helm rollback jobs 8 {WAIT}",
     ):
         pods.check(line)
@@ -279,7 +281,8 @@ def test_a_backup_on_a_volume_and_a_survivor_are_restored(pods: Releases) -> Non
     claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     pods.api.request("POST", "kvnode/persistentvolumeclaims", {"metadata": {"name": "data-backups"}, "spec": claim})
     pods.volume("backups").mkdir()
-    pods.check(f"kubectl exec {NAME}-0 -- kvnode backup {pods.volume('backups')}/first.backup")
+    pods.check(f"kubectl exec {NAME}-0 -- kvnode backup /tmp/first.backup")
+    (pods.directory / "first.backup").rename(pods.volume("backups") / "first.backup")
     pods.check(GREET.replace("hello", "mistake"))
     source = "archive.claim=data-backups,restore.arguments=/mnt/archive/first.backup"
     pods.await_job(f"{RESTORE} --set restore.name=first,{source}", "1 key from")
@@ -296,7 +299,7 @@ def test_a_backup_on_a_volume_and_a_survivor_are_restored(pods: Releases) -> Non
 def test_a_new_site_needs_only_the_bucket_and_never_starts_empty(s3: S3Server, pods: Releases) -> None:
     write_bucket_env(pods, s3)
     pods.follow(manual_commands("Archive", PAGE))
-    pods.check(f"kubectl exec {NAME}-0 -- kvclient acl setuser app on '>secret' '~*' +@all")
+    password = pods.run(*manual_commands("Add a user", PAGE)).stdout.strip()
     archive_greeting(pods, "last")
     pods.follow([*manual_commands("Uninstall", PAGE), "kubectl delete secret bucket"])
 
@@ -308,7 +311,7 @@ def test_a_new_site_needs_only_the_bucket_and_never_starts_empty(s3: S3Server, p
     pods.follow([*manual_commands("Uninstall", PAGE), install])
     pods.log_in()
     assert_serves(pods, 3, b"last")
-    assert pods.through_url(f"redis://app:secret@{NAME}:6379", "get('greeting')") == "b'last'"
+    assert pods.through_url(f"redis://app:{password}@{NAME}:6379", "get('greeting')") == "b'last'"
     archive_greeting(pods, "restored")
     identity = pods.info(pods.ids[0])["cluster_identity"]
 

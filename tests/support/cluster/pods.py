@@ -178,6 +178,8 @@ class Kubernetes(Containers):
 
     def _stop(self, pod: Pod, uid: str) -> None:
         if pod.process is None or pod.process.poll() is not None:
+            if pod.spec["restartPolicy"] == "Never":  # A Job replaces its pod only once that has failed.
+                self._request("PATCH", f"pods/{pod.name}/status", {"status": {"phase": "Failed"}})
             self._request("DELETE", f"pods/{pod.name}", {"gracePeriodSeconds": 0, "preconditions": {"uid": uid}})
         elif not pod.is_stopping:
             pod.is_stopping = True
