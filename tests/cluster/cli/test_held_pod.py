@@ -49,6 +49,10 @@ def test_only_the_key_of_the_member_delivers_a_restore(tmp_path):
 
         node = stack.enter_context(spawn([sys.executable, "-m", "kvnode", "start"], env=environment))
         stack.callback(node.kill)
-        eventually(lambda: (config.data / "identity").exists(), "the node runs")
-        with pytest.raises(ConnectionError, match="still running"):
-            send(config, file, pytest.fail, undo=False)
+
+        def is_told_apart():
+            with pytest.raises(OSError) as error:  # noqa: PT011 - It is another one until the node has started.
+                send(config, file, pytest.fail, undo=False)
+            return "still running" in str(error.value)
+
+        eventually(is_told_apart, "the running node gets no restore")
