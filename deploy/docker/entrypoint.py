@@ -70,7 +70,8 @@ def run_tool(name: str, *arguments: str) -> NoReturn:
             os.chdir(found[0])
             if name == "kvnode":
                 take_over(found[0] / OWN_DATA)
-    if name == "kvnode":  # Its tools may write to the data directory.
+    # Its tools may write to the data directory. compose.yaml asks for 0:10001 if root owns the node's folder.
+    if name == "kvnode" and os.getegid() != USER:
         become(USER, USER)
     run(str(PROGRAMS / name), *arguments)
 
