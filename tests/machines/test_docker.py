@@ -185,6 +185,7 @@ def test_the_compose_file_works_as_the_manual_says_and_survives_a_killed_leader(
     operate("docker compose kill")
 
 
+@pytest.mark.slow
 def test_the_guide_to_replacing_redis_restores_a_backup_and_grows_to_three_nodes(guest):
     def block(heading, language):
         return manual_commands(heading, "../start/REPLACE_REDIS.md", language)
