@@ -45,4 +45,5 @@ EXPOSE 3000 6379 8080 13000 23000
 # This is not /readyz, because an orchestrator that replaces unhealthy containers must not stop a node that catches up.
 HEALTHCHECK --interval=10s --timeout=10s --retries=6 CMD ["python", "/opt/kvnode/probe.py", "/healthz"]
 # As in Redis's image, it starts as root to prepare the volume, and then changes to the user 10001.
+USER 0:65534
 ENTRYPOINT ["docker-entrypoint.sh"]

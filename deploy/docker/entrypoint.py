@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from kvnode.config.config import Config
 
 USER = 10001
+DEFAULT_GROUP = 65534
+"""The Dockerfile gives root this group. A member whose container asks for root has another, and stays root."""
 PR_SET_DUMPABLE = 4
 PROGRAMS = Path("/opt/kvnode/bin")
 NODE_FOLDER = Path("/etc/kvnode")
@@ -70,8 +72,7 @@ def run_tool(name: str, *arguments: str) -> NoReturn:
             os.chdir(found[0])
             if name == "kvnode":
                 take_over(found[0] / OWN_DATA)
-    # Its tools may write to the data directory. compose.yaml asks for 0:10001 if root owns the node's folder.
-    if name == "kvnode" and os.getegid() != USER:
+    if name == "kvnode" and os.getegid() == DEFAULT_GROUP:  # Its tools may write to the data directory too.
         become(USER, USER)
     run(str(PROGRAMS / name), *arguments)
 

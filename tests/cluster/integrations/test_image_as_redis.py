@@ -9,6 +9,7 @@ import pytest
 import yaml
 
 from tests.support.cluster.containers import IMAGE_HEALTH_CHECK
+from tests.support.cluster.harness import eventually
 from tests.support.cluster.image import Container, needs_namespaces
 from tests.support.cluster.manual import blocks
 from tests.support.cluster.redis_data import left_by_redis, state_of
@@ -98,6 +99,17 @@ def test_a_mounted_file_works_for_any_user(tmp_path):
         assert container.wait_until_ready().ask("-p", "7000", "-a", "p w", "set", "key", "1") == "OK"
         assert container.run(*IMAGE_HEALTH_CHECK).returncode == 0
         assert container.run("ls", "/data").stdout == "kvnode-data\n"
+
+
+@pytest.mark.parametrize(("user", "owner"), [("", 10001), ("0", 0), ("0:10001", 0), ("1234:10001", 1234)])
+def test_a_member_runs_as_the_user_that_it_had_in_the_image_of_0_6_0(user, owner, tmp_path, volume):
+    volume.chmod(0o777)
+    files = {"/etc/kvnode/kvnode.toml": 'id = "A"\ncluster = "A=localhost:3000"'}
+    options = {"environment": {"KVNODE_PROTECTED": "false"}, "volumes": {"/var/lib/kvnode": volume}}
+    with Container(tmp_path, files=files, user=user, **options) as container:
+        eventually(lambda: "event=serving" in container.log, "the member serves")
+        assert container.run(*IMAGE_HEALTH_CHECK).returncode == 0
+    assert (volume / "data/A/identity").stat().st_uid == owner
 
 
 def test_a_member_whose_folder_is_missing_does_not_start_as_redis(tmp_path, volume):

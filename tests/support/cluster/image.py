@@ -63,7 +63,8 @@ class Container:
         if read_only:
             script += "mount -o remount,bind,ro root\n"
         self._enter = ["env", "-C", image_instruction("WORKDIR")]
-        self._enter += ["setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups"] if user else []
+        uid, _, gid = (user or image_instruction("USER")).partition(":")
+        self._enter += ["setpriv", f"--reuid={uid}", f"--regid={gid or 0}", "--clear-groups"]
         script += (
             f"exec chroot root {shlex.join([*self._enter, *json.loads(image_instruction('ENTRYPOINT')), *command])}"
         )
