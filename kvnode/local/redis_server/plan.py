@@ -101,7 +101,9 @@ def make_plan(directives: Sequence[Directive], environment: Mapping[str, str], w
     """Raises ConfigError."""
     given = _Directives(directives)
     _refuse_missing(given)
-    directory = Path(given.take("dir", "."))
+    if (path := given.take("dir")) and not os.path.isdir(path):  # noqa: PTH112 - Path raises for some errors
+        given.refuse("dir", f"{path} is not a directory that this user can reach")
+    directory = Path(path)
     names = RedisNames(
         directory,
         given.take("dbfilename", "dump.rdb"),
@@ -109,8 +111,6 @@ def make_plan(directives: Sequence[Directive], environment: Mapping[str, str], w
         given.take("appendfilename", "appendonly.aof"),
         given.take("appendonly", "", ("yes", "no")),
     )
-    if not directory.is_dir():
-        given.refuse("dir", f"{directory} is not a directory")
     logged, fields = _logged(given), _slow_log(given)
     password = given.take("requirepass")
     is_protected = given.take("protected-mode", "yes", ("yes", "no")) == "yes"
