@@ -57,6 +57,7 @@ def check_settings() -> None:
         faults += error.faults
     if faults:
         print(f"No pod was restarted, because the settings are invalid: {'; '.join(faults)}")
+        print("Correct them and upgrade again now, because a pod that restarts would get them.")
         sys.exit(2)
 
 

@@ -39,6 +39,7 @@ archive:
 restore:
   name: ""
   arguments: "" # Those of `kvnode restore`. The default is archive.location.
+  discardWrites: false # Also replace a cluster that is serving, and lose its writes that the source lacks.
 
 imagePullSecrets: []
 nodeSelector: {}

@@ -38,6 +38,7 @@ Other names have at most 40 characters, which leaves room for the job's suffix. 
 {{- $_ = set $values "existingSecret" .Values.existingSecret }}
 {{- $_ = set $values "restoreName" (.Values.restore.name | default "" | toJson | trimAll "\"") }}
 {{- $_ = set $values "restoreArguments" (.Values.restore.arguments | default (squote .Values.archive.location)) }}
+{{- $_ = set $values "discardWrites" .Values.restore.discardWrites }}
 {{- toJson $values }}
 {{- end }}
 

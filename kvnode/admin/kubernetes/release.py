@@ -12,6 +12,7 @@ before anything acts on them, so a job may be stopped at any moment.
 from __future__ import annotations
 
 import os
+import re
 import secrets
 import shlex
 import subprocess
@@ -100,7 +101,10 @@ class Release:
         interrupted = self._progress.restoring
         if interrupted:
             self._undo_restore()
-        if (name and name == interrupted) or self._progress.is_restore_due(name, arguments, self._name):
+        if name and name == interrupted:
+            self._restore(name, arguments)
+        elif self._progress.is_restore_due(name, arguments, self._name):
+            self._require_consent()
             self._restore(name, arguments)
         else:
             self._progress.has_started = True
@@ -168,9 +172,11 @@ class Release:
         used = {volume["secret"]["secretName"] for volume in volumes if volume["name"] == "password"}
         # Safety: An upgrade that forgets or changes existingSecret must not lock the applications out.
         if used and (found is None or used != {name}) and self._is_denied(password):
+            if used == {name}:
+                raise Refusal(f"the Secret {name} is missing. Create it with the applications' password as `password`")
             raise Refusal(
-                f"the members run with the password from the Secret {min(used - {name} or used)}. Set existingSecret "
-                f"as before, or put that password into the Secret {name}"
+                f"the members run with the password from the Secret {min(used - {name})}. Set existingSecret as "
+                f"before, or put that password into the Secret {name}"
             )
         if found is None:
             self._api.write_secret(name, data)
@@ -218,6 +224,19 @@ class Release:
         return Connector(Credentials(b"admin", operator.password.read_bytes().strip()), tls, tls.context())
 
     # Restores
+
+    def _require_consent(self) -> None:
+        """Safety: On a terminal, `kvnode restore` asks before it replaces a cluster that serves. A job cannot ask."""
+        if self._values["discardWrites"] or not self._progress.has_started:
+            return
+        for address in self._addresses():
+            with suppress(NoAnswer, Denied):
+                if self._connector().info(address, "raft replication", INFO_TIMEOUT_S).serving:
+                    raise Refusal(
+                        "the cluster is serving, and a restore would discard every write that its source lacks. "
+                        "Nothing was changed. Stop the applications, and set restore.discardWrites=true. To bring "
+                        "keys back while they run, set restore.name= and use `kvnode recover`"
+                    )
 
     def _restore(self, name: str, arguments: str) -> None:
         progress = self._progress
@@ -269,8 +288,10 @@ class Release:
         options |= {"tls-ca-file": operator.ca_cert, "tls-cert-file": operator.backup_cert}
         options |= {"tls-key-file": operator.backup_key}
         command = ["kvnode", "restore", *arguments, "--yes", *(f"--{name}={value}" for name, value in options.items())]
-        done = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, check=False)
-        print(done.stdout.partition("The folders ")[0].strip())  # The next steps that follow are this job's.
+        done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+        # The commands that it suggests are this job's next steps, or name this job's temporary folders.
+        print(done.stdout.partition("The folders ")[0].strip())
+        print(re.sub(r".*run this instead:\n.*--folders.*", "", done.stderr).strip())
         if done.returncode:
             raise Refusal("`kvnode restore` has failed, and changed nothing. To try again, choose a new restore.name")
 

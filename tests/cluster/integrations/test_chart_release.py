@@ -135,6 +135,9 @@ def test_no_upgrade_replaces_a_secret(pods: Releases) -> None:
     pods.assert_job_refuses(f"{UPGRADE} --set existingSecret=", "is missing")
     assert "Failed" in pods.run(f"{UPGRADE} {WAIT} --timeout 60s").stderr
     pods.check("kubectl create -f copy.yaml")
+    pods.check(f"kubectl get secret {NAME} -o yaml > copy.yaml; kubectl delete secret {NAME}")
+    pods.assert_job_refuses(UPGRADE, f"the Secret {NAME} is missing")
+    pods.check("kubectl create -f copy.yaml")
     assert pods.held_secrets() == held
 
     before = pods.secret(f"{NAME}-members")
@@ -246,7 +249,9 @@ def test_a_restore_runs_once_and_can_be_canceled(s3: S3Server, pods: Releases) -
     seq = max(pods.info(id)["commit_seq"] for id in pods.ids)
     archive_greeting(pods, "mistake")
     assert pods.uids() == members
-    pods.assert_job_refuses(f"{UPGRADE} --set restore.name=typo,restore.arguments={s3.url}x", "changed nothing")
+    pods.assert_job_refuses(
+        f"{UPGRADE} --set restore.discardWrites=true,restore.name=typo,restore.arguments={s3.url}x", "changed nothing"
+    )
     point = f"--set 'restore.arguments={s3.url} --until-seq {seq}'"
     pods.assert_job_refuses(f"{UPGRADE} {point}", "choose a new restore.name")
 
@@ -285,13 +290,15 @@ def test_a_backup_on_a_volume_and_a_survivor_are_restored(pods: Releases) -> Non
     (pods.directory / "first.backup").rename(pods.volume("backups") / "first.backup")
     pods.check(GREET.replace("hello", "mistake"))
     source = "archive.claim=data-backups,restore.arguments=/mnt/archive/first.backup"
-    pods.await_job(f"{RESTORE} --set restore.name=first,{source}", "1 key from")
+    pods.assert_job_refuses(f"{UPGRADE} --set restore.name=first,{source}", "the cluster is serving")
+    printed = pods.await_job(f"{RESTORE} --set restore.name=first,{source}", "1 key from")
+    assert "--folders" not in printed
     assert_serves(pods, 3)
 
     delete(pods, f"pvc/data-{NAME}-{{1,2}} pod/{NAME}-{{1,2}}")
     pods.wait_for_ready()
     eventually(lambda: all("may_vote" in (pods.maybe_info(id) or ()) for id in pods.ids), "the empty members run")
-    pods.check(f"{RESTORE} --set 'restore.arguments=--survivors {NAME}-0'")
+    pods.check(f"{RESTORE} --set 'restore.discardWrites=false,restore.arguments=--survivors {NAME}-0'")
     assert_serves(pods, 3)
     pods.check(f"{STATUS}  # prints 3 of 3 members up")
 
