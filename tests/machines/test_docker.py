@@ -171,8 +171,10 @@ def test_the_compose_file_works_as_the_manual_says_and_survives_a_killed_leader(
     # Compose would build the image three more times, because it does not find the layers of `docker build`.
     built = "".join(f"  node-{id}: {{build: !reset null, image: '{IMAGE}'}}\n" for id in "abc")
     guest.write("/root/kvnode/deploy/compose/compose.override.yaml", f"services:\n{built}")
-    output = guest.run("\n".join(["cd kvnode", *manual_commands("Docker Compose")])).stdout
-    assert "3 of 3 members up" in output
+    script = "\n".join(["cd kvnode", *manual_commands("Docker Compose")])
+    # On an emulated CPU, a TLS handshake can take longer than the tools wait by default.
+    script = script.replace("kvnode status", "kvnode status --wait 300 --timeout 10")
+    assert "3 of 3 members up" in guest.run(script.replace("kvclient set", "kvclient --timeout 120 set")).stdout
 
     def operate(script):
         return guest.run(f"cd kvnode/deploy/compose; . kvnode-cluster/operator/env.sh; {script}").stdout
@@ -181,7 +183,7 @@ def test_the_compose_file_works_as_the_manual_says_and_survives_a_killed_leader(
     operate(f"docker compose kill node-{leader}")
     assert operate("kvclient --timeout 120 append greeting ' again'").split() == ["11"]
     operate("docker compose up --pull never --wait; kvnode status --wait 300 --timeout 10")
-    assert operate("kvclient get greeting") == "hello again\n"
+    assert operate("kvclient --timeout 120 get greeting") == "hello again\n"
     operate("docker compose kill")
 
 
