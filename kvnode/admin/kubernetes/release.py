@@ -226,7 +226,7 @@ class Release:
     # Restores
 
     def _require_consent(self) -> None:
-        """Safety: On a terminal, `kvnode restore` asks before it replaces a cluster that serves. A job cannot ask."""
+        """Refuse to replace a cluster that serves, unless the values allow it. On a terminal, the tool would ask."""
         if self._values["discardWrites"] or not self._progress.has_started:
             return
         for address in self._addresses():

@@ -97,7 +97,7 @@ class FakeRuntime:
         self.clients: dict[int, ClientConnection] = {}
         self.loading: dict[int, object] = {}
         self.output = self.tls_guard = self.config = self
-        self.input_bytes = self.tcp_keepalive = 0
+        self.input_bytes = self.tcp_keepalive = self.is_protected_mode = 0
         self.tls = None
         self.posted: list[ev.Kind] = []
 
