@@ -24,7 +24,7 @@ mkdir -p /etc/kvnode
 new=$(mktemp -d /etc/kvnode/.push.XXXXXX)
 trap "rm -rf $new" EXIT
 cd "$new"
-tar -xof -
+tar -xpof -
 unit=/etc/systemd/system/kvnode.service
 is_new=
 systemctl cat kvnode >/dev/null 2>&1 || { install -m 644 kvnode.service $unit && is_new=1; }
