@@ -8,25 +8,23 @@ import signal
 import socket
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
 
-from kvclient.credentials import PASSWORD_FILE_VARIABLE, Credentials
+from kvclient.credentials import PASSWORD_FILE_VARIABLE
 from kvclient.identity import IDENTITY_VARIABLE
 from kvclient.nodes import DB_VARIABLE, NODES_VARIABLE
 from kvnode.admin.branch.build import Branch
 from kvnode.admin.branch.folder import PASSWORD, SERVER_LOG, SPACE_ADVICE, start_options
 from kvnode.admin.branch.inside import INSIDE_VARIABLE
-from kvnode.admin.cluster.connector import Connector
-from kvnode.admin.errors import Denied, Failure, NoAnswer, NotYet, Refusal
+from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.system import REAL_SYSTEM
 from kvnode.config import single_node
-from kvnode.config.config import ENVIRONMENT_PREFIX
 from kvnode.config.members import Member
 from kvnode.config.parsing import clean
 from kvnode.local.free_ports import is_taken
-from kvnode.local.nodes import LOG_LINES_SHOWN, NodeProcess, stop_all
+from kvnode.local.nodes import NodeProcess, stop_all
 from kvnode.local.ports import HOST, reserve_port
-from kvnode.local.readiness import PROBE_SECONDS, wait_and_report
+from kvnode.local.private_node import PrivateNode, without_production
+from kvnode.local.readiness import wait_and_report
 from kvnode.log.files import REAL
 
 URL_VARIABLE = "REDIS_URL"
@@ -64,48 +62,22 @@ def _is_this_machine(host: str) -> bool:
     return True
 
 
-@dataclass(frozen=True, slots=True)
-class RunningBranch:
-    """A branch and the process of its node."""
-
-    branch: Branch
-    node: NodeProcess
-
-    def check_ready(self) -> None:
-        """Raise NotYet until the node accepts writes, or Failure if it never will."""
-        if not self.node.is_running():
-            raise self.failure()
-        try:
-            info = self.node.info(Connector(Credentials(password=self.branch.password.encode())), PROBE_SECONDS)
-        except (NoAnswer, Denied) as error:  # If another server has taken the port, the node is about to exit.
-            raise NotYet(str(error)) from None
-        if "disk full" in (info.state or ""):
-            raise Failure(f"the disk of {self.branch.folder} is too full for the node's log; {SPACE_ADVICE}")
-        if not info.serving:
-            raise NotYet("the node has loaded its data, and is starting")
-
-    def failure(self) -> Failure:
-        """Describe why the node has exited."""
-        log = self.branch.folder / SERVER_LOG
-        lines = log.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:] if log.exists() else []
-        return Failure("\n  ".join([f"the branch's node {self.node.exit_status()}", *lines]))
-
-
 @contextmanager
 def run_branch(
     branch: Branch, member: Member, say: Callable[[str], None], *, is_temporary: bool
-) -> Iterator[RunningBranch]:
+) -> Iterator[PrivateNode]:
     """Yield once the node serves, and stop it afterwards. Raises Failure."""
     arguments = start_options(branch.folder.absolute(), f"{member.client_port}/{member.peer_port}")
     with ExitStack() as stack:
         try:
             log = REAL.create(branch.folder / SERVER_LOG)
             stack.callback(REAL.close, log)
-            node = NodeProcess(member, arguments, log, _without_production(os.environ))
+            node = NodeProcess(member, arguments, log, without_production(os.environ))
         except OSError as error:
             raise Failure(f"cannot start the branch's node: {error}") from None
         stack.callback(stop_all, [node], signal.SIGKILL if is_temporary else signal.SIGTERM)
-        running = RunningBranch(branch, node)
+        no_room = f"the disk of {branch.folder} is too full for the node's log; {SPACE_ADVICE}"
+        running = PrivateNode(node, branch.password, branch.folder / SERVER_LOG, "the branch's node", no_room)
         wait_and_report(REAL_SYSTEM, running.check_ready, say)
         yield running
 
@@ -133,7 +105,7 @@ def url_of(branch: Branch, member: Member, database: int) -> str:
 
 def command_environment(branch: Branch, member: Member) -> dict[str, str]:
     """Return the command's variables. With the pinned identity, kvclient and the tools refuse every other cluster."""
-    environment = _without_production(os.environ)
+    environment = without_production(os.environ, _KEPT_VARIABLES)
     if database := _database_in(os.environ.get(NODES_VARIABLE, "")):
         environment[DB_VARIABLE] = str(database)
     return environment | {
@@ -145,19 +117,10 @@ def command_environment(branch: Branch, member: Member) -> dict[str, str]:
     }
 
 
-def _without_production(environment: Mapping[str, str]) -> dict[str, str]:
-    """Safety: These variables hold production's addresses, directories and credentials."""
-    return {
-        name: value
-        for name, value in environment.items()
-        if name in _KEPT_VARIABLES or not name.startswith((ENVIRONMENT_PREFIX, "KVCLIENT_"))
-    }
-
-
 def other_servers(environment: Mapping[str, str]) -> list[str]:
     """Return the variables that would still lead a command to another server, such as CELERY_BROKER_URL."""
     return sorted(
         name
-        for name, value in _without_production(environment).items()
+        for name, value in without_production(environment, _KEPT_VARIABLES).items()
         if name != URL_VARIABLE and (name.endswith("REDIS_HOST") or re.match(r"(redis|valkey|sentinel)\S*://", value))
     )

@@ -20,20 +20,19 @@ from pathlib import Path
 from typing import Final
 
 from kvclient import KVClient, KVError, requests
-from kvclient.credentials import Credentials
-from kvnode.admin.cluster.connector import Connector
-from kvnode.admin.errors import Denied, Failure, NoAnswer, NotYet, Refusal
+from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.formatting import moment
 from kvnode.admin.staging import staging_directory
 from kvnode.admin.system import REAL_SYSTEM
 from kvnode.config import single_node
-from kvnode.config.config import ENVIRONMENT_PREFIX, MIB, PASSWORD_VARIABLE, Config
+from kvnode.config.config import MIB, PASSWORD_VARIABLE, Config
 from kvnode.config.members import Member
 from kvnode.local import processes
 from kvnode.local.free_ports import is_taken
-from kvnode.local.nodes import LOG_LINES_SHOWN, NodeProcess, stop_all, with_this_package
+from kvnode.local.nodes import NodeProcess, stop_all, with_this_package
 from kvnode.local.ports import HOST, reserve_port
-from kvnode.local.readiness import PROBE_SECONDS, wait_and_report
+from kvnode.local.private_node import PrivateNode, without_production
+from kvnode.local.readiness import wait_and_report
 from kvnode.local.redis_server.plan import EVENTS, POLICY, Plan
 from kvnode.local.redis_server.redis_files import digests
 from kvnode.log.directory import CLUSTER_NAME, LOCK, is_ignored_file
@@ -149,37 +148,19 @@ def _found(plan: Plan, files: list[Path], say: Callable[[str], None]) -> None:
         REAL.fsync_dir(config.data.parent)
 
 
-def _own_environment() -> dict[str, str]:
-    return {name: text for name, text in os.environ.items() if not name.startswith((ENVIRONMENT_PREFIX, "KVCLIENT_"))}
-
-
 @contextmanager
 def _temporary_node(config: Config, staging: Path, say: Callable[[str], None]) -> Iterator[tuple[str, str]]:
     """Yield the address and the password of a node whose data is in `staging`."""
     password, log = secrets.token_hex(16), staging / "server.log"
-    connector = Connector(Credentials(password=password.encode()))
     with ExitStack() as stack:
         member = Member(single_node.ID, HOST, reserve_port(stack), HOST, reserve_port(stack))
         arguments = ["--port", f"{member.client_port}/{member.peer_port}", "--data", str(staging / single_node.ID)]
         arguments += [f"--{name.replace('_', '-')}={getattr(config, name)}" for name in _INHERITED]
         output = stack.enter_context(log.open("wb")).fileno()
-        node = NodeProcess(member, arguments, output, _own_environment() | {PASSWORD_VARIABLE: password})
+        node = NodeProcess(member, arguments, output, without_production(os.environ) | {PASSWORD_VARIABLE: password})
         stack.callback(stop_all, [node])
-
-        def check_ready() -> None:
-            if not node.is_running():
-                lines = log.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:]
-                raise Failure("\n  ".join([f"the new node {node.exit_status()}", *lines]))
-            try:
-                info = node.info(connector, PROBE_SECONDS)
-            except (NoAnswer, Denied) as error:
-                raise NotYet(str(error)) from None
-            if "disk full" in (info.state or ""):
-                raise Failure(f"the disk of {config.data.absolute()} is too full for the node's log")
-            if not (info.serving and info.applied_seq):
-                raise NotYet("the new node is starting")
-
-        wait_and_report(REAL_SYSTEM, check_ready, say)
+        no_room = f"the disk of {config.data.absolute()} is too full for the node's log"
+        wait_and_report(REAL_SYSTEM, PrivateNode(node, password, log, "the new node", no_room).check_ready, say)
         try:
             yield member.client_address, password
         except KVError as error:
@@ -188,7 +169,7 @@ def _temporary_node(config: Config, staging: Path, say: Callable[[str], None]) -
 
 def _import(source: Path, address: str, password: str, staging: Path) -> None:
     """The copy that kvclient needs is on the node's own disk, because a container may have no other."""
-    environment = _own_environment() | {"KVCLIENT_PASSWORD": password, "TMPDIR": str(staging)}
+    environment = without_production(os.environ) | {"KVCLIENT_PASSWORD": password, "TMPDIR": str(staging)}
     command = [sys.executable, "-P", "-m", "kvclient", "import", str(source), "--node", address]
     if processes.spawn(command, env=with_this_package(environment), stdin=subprocess.DEVNULL).wait():
         raise Refusal(f"the import is incomplete, so no node was started. {_FROM_A_SERVER}")

@@ -45,6 +45,8 @@ _FILES: Final = {
 }
 _OWN: Final = {name.replace("_", "-"): name for name in ("id", "cluster", *SETTINGS)}
 """The flags of `kvnode start` that are accepted too. `dir` replaces `data`."""
+_START_ONLY: Final = {"data": "name Redis's directory with --dir", "config": "name a redis.conf as the first argument"}
+"""Safety: If these were ignored, the node would serve other data than the operator means."""
 _REPLACED: Final = (PASSWORD_VARIABLE, "KVNODE_CONFIG")
 """The directives have the password, and take the place of the TOML file."""
 _SPELLED: Final = (
@@ -147,6 +149,9 @@ def _refuse_missing(given: _Directives) -> None:
     for name, reason in _MISSING.items():
         if (found := given.take_all(name)) and tuple(map(str.lower, found[-1].words)) not in _OFF:
             given.refuse(name, reason)
+    for name, advice in _START_ONLY.items():
+        if given.take_all(name):
+            given.refuse(name, f"only `kvnode start` has this flag; {advice}")
     if not (databases := given.take("databases", "16")).isdecimal() or int(databases) > 16:
         given.refuse("databases", "kvnode has 16 databases")
 

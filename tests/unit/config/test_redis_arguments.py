@@ -94,6 +94,8 @@ def test_each_ignored_directive_is_named_once_without_its_value():
         ("--requirepass", None, "check for an empty variable"),
         ("--requirepass --maxmemory 1gb", None, "check for an empty variable"),
         ("--requirepas secret", None, "did you mean requirepass?"),
+        ("--data data/A", None, "--data: only `kvnode start` has this flag; name Redis's directory with --dir"),
+        ("--config kvnode.toml", None, "name a redis.conf as the first argument"),
         ("--dir missing", None, "--dir: missing is not a directory"),
         ("--port 1 a.conf", None, "expected one value"),
         ("a.conf", None, "cannot read a.conf: No such file"),
