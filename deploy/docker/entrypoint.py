@@ -141,9 +141,11 @@ def take_over(own: Path) -> None:
         with suppress(OSError):  # Some shared file systems have no owners. Otherwise the node names the cause.
             own.mkdir(mode=0o700, exist_ok=True)
             for _, _, names, folder in os.fwalk(own):
-                os.chown(folder, *user)
-                for name in names:
-                    os.chown(name, *user, dir_fd=folder, follow_symlinks=False)
+                for name in (".", *names):
+                    with suppress(FileNotFoundError):  # A running node deletes old files.
+                        owned = os.stat(name, dir_fd=folder, follow_symlinks=False)
+                        if (owned.st_uid, owned.st_gid) != user:
+                            os.chown(name, *user, dir_fd=folder, follow_symlinks=False)
         become(*user)
 
 
