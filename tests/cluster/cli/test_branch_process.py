@@ -118,7 +118,8 @@ def test_productions_variables_reach_neither_the_node_nor_the_command(spawn):
     port, peer_port = free_ports(2)
     finish(spawn("init", "--cluster", f"A=127.0.0.1:{port}/{peer_port}", "--data", Path("data").absolute()))
     config = Path("kvnode-cluster/node-A/kvnode.toml").absolute()
-    spawn("start", "--config", config, "--listen", "127.0.0.1", "--log-level", "error")
+    # The Sentinel port is not reserved, so any client's socket could take it.
+    spawn("start", "--config", config, "--listen", "127.0.0.1", "--log-level", "error", "--sentinel-port-offset", 0)
     setup = f"cd {config.parent}; . ../operator/env.sh; export KVNODE_CONFIG={config} KVNODE_MAXMEMORY=1"
     eventually(lambda: spawn("status", "--writes", setup=setup).wait() == 0, "production serves")
     client, tool = shlex.join(program("kvclient")), shlex.join(program("kvnode"))
