@@ -121,6 +121,11 @@ class BaseFeed:
         """Where the next page starts. It is never `$`."""
         return self._cursor
 
+    @property
+    def end_seq(self) -> int | None:
+        """The seq at which the iteration ends, or None if the feed follows. The last page may go beyond it."""
+        return None if self._end_seq == inf else int(self._end_seq)
+
     def close(self) -> None:
         """End the iteration. Another thread or task may call this; a read in progress then returns a last page."""
         self._is_over = True

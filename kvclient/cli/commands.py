@@ -382,7 +382,7 @@ main.begin_topic("Import and export")
 
 _COPY_HELP = """
 
-Function libraries and all databases are copied, unless --db names one. Except for `import --follow`, stop all writers
+Function libraries and all databases are copied, unless --db names one. Except with --follow, stop all writers
 first, or the copy will not be consistent. A key that already exists with another value or expiry time is named and left
 alone. An interrupted run can be repeated.
 
@@ -455,6 +455,18 @@ copy_command(
     "Copy the cluster's keys to Redis or a file.\n\nTARGET is a redis:// or rediss:// URL, a JSON Lines file, or "
     '"-" for JSON Lines on standard output.',
     click.argument("place", metavar="TARGET"),
+    click.option(
+        "--follow",
+        is_flag=True,
+        help="Copy the cluster into an empty Redis, and keep that standby in step while the application runs. To "
+        'switch to it, stop the writers, and then enter "done" or send SIGUSR1. Repeating the command resumes it.',
+    ),
+    click.option(
+        "--finish",
+        is_flag=True,
+        help="Make a standby ready for the application as it is, without the cluster. This starts its TTLs, returns "
+        "popped jobs to their queues, and ends --follow.",
+    ),
 )
 
 

@@ -13,6 +13,7 @@ from typing import Any
 import click
 
 from kvclient.calls import access_of
+from kvclient.cli.export_follow import Following, finish_standby
 from kvclient.cli.import_check import show_readiness
 from kvclient.cli.import_export_display import Display, Items, keys_text, progress
 from kvclient.cli.import_follow import Cutover
@@ -33,7 +34,7 @@ from kvclient.migration.read_ahead import read_ahead
 from kvclient.migration.reading.changes import was_written
 from kvclient.migration.reading.cluster_source import ClusterSource
 from kvclient.migration.reading.server_source import ServerSource
-from kvclient.migration.servers.checks import check_notifications, check_pair
+from kvclient.migration.servers.checks import check_notifications, check_pair, refuse_standby
 from kvclient.migration.servers.connection import Endpoint
 from kvclient.migration.servers.libraries import compare_libraries, list_libraries
 from kvclient.migration.servers.redis_cluster import RedisCluster
@@ -62,6 +63,7 @@ class Job:
     rdb_server: str | None = None
     follow: bool = False
     check: bool = False
+    finish: bool = False
 
 
 def run(job: Job, options: Options) -> int:
@@ -70,20 +72,23 @@ def run(job: Job, options: Options) -> int:
         remote = remote_endpoint(job.place, job.remote, options.timeouts) if is_url(job.place) else None
     except ValueError as error:
         raise click.UsageError(str(error)) from None
+    if is_standby := not job.is_import and (job.follow or job.finish):
+        _check_standby_usage(job, options, is_file=remote is None)
     _check_usage(job, is_file=remote is None)
-    nodes, credentials, tls = access_of(options.client())
-    cluster = Endpoint("the cluster", nodes, credentials, tls, options.timeouts, is_remote=False)
     display = Display()
-    addresses = (*nodes, *(remote.addresses if remote else ()))
+    cluster = _cluster_endpoint(options) if not job.finish else Endpoint("the cluster", ())
+    addresses = (*cluster.addresses, *(remote.addresses if remote else ()))
     has_db = os.environ.get(DB_VARIABLE) or any(isinstance(each, Node) and each.db is not None for each in addresses)
     if has_db and options.db is None:
-        display.show(f"the database in a URL or in {DB_VARIABLE} is ignored, and all are used; pass --db to choose one")
+        advice = "" if is_standby else "; pass --db to choose one"
+        display.show(f"the database in a URL or in {DB_VARIABLE} is ignored, and all are used{advice}")
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) is not signal.SIG_IGN:  # nohup ignores SIGHUP.
             signal.signal(number, _interrupt)
     databases = None if options.db is None else [options.db]
-    cutover = Cutover(display, as_json=options.form is Form.JSON) if job.follow and not job.check else None
+    follows_import = job.is_import and job.follow and not job.check
+    cutover = Cutover(display, as_json=options.form is Form.JSON) if follows_import else None
     is_complete = False
     try:
         with ExitStack() as stack:
@@ -94,10 +99,18 @@ def run(job: Job, options: Options) -> int:
                 found = phases.check(cluster if is_named else None, remote, options.timeouts, identity)
                 show_readiness(found, as_json=options.form is Form.JSON)
                 return FAILED if found.obstacles else DONE
-            phases.run(cluster, remote, options.cluster_identity())
+            if remote is None or not is_standby:
+                phases.run(cluster, remote, options.cluster_identity())
+            elif job.finish:
+                finish_standby(remote, display)
+            else:
+                following = Following(cluster, remote, display, as_json=options.form is Form.JSON)
+                following.run(options.cluster_identity(), lambda identity: options.client(pins=identity))
         is_complete = True
     except KeyboardInterrupt as interrupt:
-        echo(f"(error) interrupted{'' if job.follow or job.check else '; repeat the command to continue'}", err=True)
+        echo(
+            f"(error) interrupted{'' if follows_import or job.check else '; repeat the command to continue'}", err=True
+        )
         return 128 + int(interrupt.args[0] if interrupt.args else signal.SIGINT)
     except (MigrationError, Uncopyable) as error:
         text = str(error)
@@ -111,7 +124,7 @@ def run(job: Job, options: Options) -> int:
                 "the cluster holds an unfinished copy, so keep your applications on the source, which is unchanged. "
                 f"Before you start again, delete the copy with {how_to_empty(cluster, databases)}"
             )
-        if display.copy or display.verify:
+        if display.copy or display.verify or display.standby:
             carries_data = not job.is_import and remote is None and is_stdout(job.place)
             file = sys.stderr if carries_data else sys.stdout
             display.summarize(file, as_json=options.form is Form.JSON, is_complete=is_complete)
@@ -121,6 +134,23 @@ def run(job: Job, options: Options) -> int:
 
 def _interrupt(number: int, _: object) -> None:
     raise KeyboardInterrupt(number)
+
+
+def _cluster_endpoint(options: Options) -> Endpoint:
+    nodes, credentials, tls = access_of(options.client())
+    return Endpoint("the cluster", nodes, credentials, tls, options.timeouts, is_remote=False)
+
+
+def _check_standby_usage(job: Job, options: Options, *, is_file: bool) -> None:
+    flag = "--follow" if job.follow else "--finish"
+    if job.follow and job.finish:
+        raise click.UsageError("--follow and --finish are mutually exclusive")
+    if is_file:
+        raise click.UsageError(f"{flag} needs the redis:// or rediss:// URL of a running server")
+    if job.exclude or options.db is not None:
+        raise click.UsageError(f"a standby holds the whole cluster, so {flag} cannot be used with --db or --exclude")
+    if job.finish and (job.replace or job.verify or job.verify_only):
+        raise click.UsageError("--finish does not use the cluster, so it can neither copy nor compare")
 
 
 def _check_usage(job: Job, *, is_file: bool) -> None:
@@ -180,6 +210,8 @@ class _Run:
                 target = self._stack.enter_context(Server(remote_endpoint))
             for remote in source.servers if job.is_import else [target]:
                 check_pair(cluster, remote, self._report)
+            if not job.is_import:
+                refuse_standby(target)
             if not job.verify_only:
                 check_notifications(source.server, target, self._report)
             if self._cutover is None:

@@ -7,6 +7,7 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from typing import Any, TextIO
 
 from kvclient.cli.render import printable, quoted
@@ -42,6 +43,10 @@ class Display:
         """The number of keys that a target server had before the copy, if that is known."""
         self.follow: dict[str, float] | None = None
         """The figures of --follow, once its last round has succeeded."""
+        self.standby: dict[str, Any] | None = None
+        """What an export's standby holds, once it is ready for an application."""
+        self.has_failed = False
+        """Whether a step without a report of its own had a problem."""
         self._shown: set[Problem | str] = set()
 
     def show(self, message: Problem | str) -> None:
@@ -64,7 +69,7 @@ class Display:
 
     @property
     def has_problems(self) -> bool:
-        return any(report.has_problems for report in (self.copy, self.verify) if report)
+        return self.has_failed or any(report.has_problems for report in (self.copy, self.verify) if report)
 
     def summarize(self, file: TextIO, *, as_json: bool, is_complete: bool) -> None:
         phases = [("copy", self.copy, _COPY), ("verify", self.verify, _VERIFY)]
@@ -78,6 +83,8 @@ class Display:
                 "follow": self.follow,
                 "libraries": {name: report and report.libraries for name, report, _ in phases},
             }
+            if self.standby:
+                summary["standby"] = self.standby
             for name, report, labels in phases:
                 summary[name] = report and {outcome.value: report.counts[outcome] for outcome in labels}
             file.write(json.dumps(summary) + "\n")
@@ -99,6 +106,9 @@ class Display:
         if self.follow:
             advice = " Point your applications at the cluster." if is_complete and not self.has_problems else ""
             file.write(f"The last round took {self.follow['last_round_seconds']:.1f} s.{advice}\n")
+        if self.standby:
+            advice = "" if self.has_problems else " It is ready, so point your applications at it."
+            file.write(f"{_describe_standby(**self.standby)}{advice}\n")
         if self.target_keys_before:
             file.write(f"The target already had {keys_text(self.target_keys_before)}, and a copy deletes none.\n")
         if self.copy is not None and self.copy.counts[Outcome.CONFLICT]:
@@ -108,6 +118,15 @@ class Display:
                 else "For an exact copy, use an empty target. --replace overwrites the keys that differ, but keeps "
                 "those that only the target has.\n"
             )
+
+
+def _describe_standby(seq: int, current_ms: int | None, returned_jobs: int) -> str:
+    until = f"seq {seq:,}"
+    if current_ms:
+        when = datetime.fromtimestamp(current_ms / 1000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        until += f", which includes all that it had acknowledged at {when}"
+    jobs = f" Popped jobs that went back into their queues: {returned_jobs:,}." if returned_jobs else ""
+    return f"The standby has the cluster's writes up to {until}.{jobs}"
 
 
 def described(problem: Problem) -> str:

@@ -80,11 +80,12 @@ class SecurityOptions:
         *,
         db: int | None = None,
         timeouts: Timeouts | None = None,
-        pins: bool = True,
+        pins: bool | str = True,
     ) -> KVClient:
         """Create a client. Raises click.UsageError if an option, a variable, a file or an address is invalid.
 
-        Without `pins`, the client reaches any cluster, and the caller compares the identities.
+        Without `pins`, the client reaches any cluster, and the caller compares the identities. A string is the
+        identity to pin.
         """
         try:
             tls = self.tls_files() if self.asks_for_tls() else None
@@ -95,7 +96,7 @@ class SecurityOptions:
                 username=self.user,
                 password=self.password(),
                 tls=tls,
-                cluster_identity=self.cluster_identity if pins else "",
+                cluster_identity=self.cluster_identity if pins is True else pins or "",
             )
         except ValueError as error:
             raise click.UsageError(str(error)) from None

@@ -172,6 +172,10 @@ def temporary_name(key: bytes) -> bytes:
     return b"%b:kvclient-partial-%b" % (key[:_PREFIX_BYTES], sha256(key).hexdigest()[:16].encode())
 
 
+STANDBY_MARKER = temporary_name(b"export")
+"""Database 0 of a standby has this key until it is finished; see standby/standby.py."""
+
+
 def is_temporary(key: bytes) -> bool:
     """Safety: such keys are skipped and deleted, so the digest must match too, unless the key was cut short."""
     found = _TEMPORARY.fullmatch(key)

@@ -5,7 +5,7 @@ Safety: a check that cannot run is reported as its failure would be, as an error
 
 from __future__ import annotations
 
-from kvclient.migration.pieces import MigrationError, Outcome, Report
+from kvclient.migration.pieces import STANDBY_MARKER, MigrationError, Outcome, Report
 from kvclient.migration.servers.cache import DeclaredCache
 from kvclient.migration.servers.server import PATIENCE, Server
 
@@ -60,6 +60,16 @@ def check_source(server: Server, report: Report) -> None:
     if not server.mode:
         report.cannot_check("mode", f"whether {server.name} holds only a part of a Redis Cluster; allow INFO")
     _check_freshness(server, report)
+    refuse_standby(server)
+
+
+def refuse_standby(server: Server) -> None:
+    """Safety: a standby's TTLs are parked, so a copy of its keys would never expire. Raises MigrationError."""
+    if not server.is_shard and server.ask(0, b"EXISTS", STANDBY_MARKER) == 1:
+        raise MigrationError(
+            f"{server.name} is a standby of `kvclient export --follow`. Before any other use, make it ready with "
+            "`kvclient export URL --finish`, which ends the following"
+        )
 
 
 def _check_freshness(server: Server, report: Report) -> None:

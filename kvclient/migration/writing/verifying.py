@@ -66,13 +66,13 @@ class Verification:
     def _find_others(self, seen: NameSet, db: int) -> None:
         try:
             for keys in self._other.scan(db):
-                for key in self._without_empty_hashes(db, [*seen.absent(self._other.exclusion.keep(keys), db)]):
+                for key in self._unexpired(db, [*seen.absent(self._other.exclusion.keep(keys), db)]):
                     if not (self._is_reversed and is_temporary(key)):  # A copy skips these in its source.
                         self._report.problem(self._only_theirs[1], db, key, self._only_theirs[0])
         except Uncopyable as error:
             self._report.problem(f"its keys cannot be listed, because {error}", db)
 
-    def _without_empty_hashes(self, db: int, keys: list[bytes]) -> list[bytes]:
+    def _unexpired(self, db: int, keys: list[bytes]) -> list[bytes]:
         """Redis lists a hash for a moment after its last field has expired."""
         server = self._other.server
         types = server.each(db, for_each(keys, b"TYPE"))
