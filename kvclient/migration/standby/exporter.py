@@ -108,7 +108,8 @@ class Exporter:
             raise MigrationError(self._of_another_history()) from None
 
     def _round(self, inspect: Inspect | None) -> Iterator[Progress]:
-        self._check_access()
+        if not self._run_id:
+            self._check_access()
         standby = self._standby or self._attach()
         seconds, microseconds = self._cluster.execute(command("TIME"))
         started_ms = 1000 * int(seconds) + int(microseconds) // 1000

@@ -194,6 +194,7 @@ def _value(do, key, type):
         groups = [_pairs(group) for group in stream[b"groups"]]
         for group in groups:
             del group[b"lag"]  # Versions derive it differently.
+            group.pop(b"nacked-count", None)  # Only Redis 8.8 has it.
             group[b"consumers"] = [(each[b"name"], each[b"pending"]) for each in map(_pairs, group[b"consumers"])]
         kept = (b"length", b"last-generated-id", b"max-deleted-entry-id", b"entries-added", b"entries")
         return [stream[name] for name in kept], groups
