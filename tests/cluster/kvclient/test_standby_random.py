@@ -6,6 +6,7 @@ from contextlib import ExitStack, suppress
 from itertools import count
 from random import Random
 from threading import Event
+from types import SimpleNamespace
 
 import pytest
 from hiredis import pack_command
@@ -63,8 +64,9 @@ def send(wire, commands):
 def test_the_standby_is_equal_after_each_sequence_and_after_each_new_copy(single, tmp_path, monkeypatch, release):
     with redis_server(tmp_path, name=server_name(release)) as server, ExitStack() as stack:
         wire, export = stack.enter_context(single.connect("A")), Export(single, server, stack)
+        has_field_ttls = export.theirs("COMMAND", "INFO", "HPEXPIREAT") != [None]
         for seed in range(size(20, 300, long=5000)):
-            send(wire, commands := sequence(seed, has_field_ttls=release in ("7.4", "8.8")))
+            send(wire, commands := sequence(seed, has_field_ttls=has_field_ttls))
             if seed % 10 == 9:  # A snapshot arrives in other changes than the log, and a page may end anywhere in it.
                 monkeypatch.setattr(exporter, "PAGE_CHANGES", 1 + seed % 7)
                 make_checkpoint(single)
@@ -103,7 +105,7 @@ def test_the_standby_ends_equal_after_kills_of_the_tool_the_leader_and_the_targe
     persistence = ("--appendonly", "yes") if seed % 4 < 2 else ("--save", "1 1")  # The RDB file is usually behind.
     with ExitStack() as stack, ExitStack() as tool, ExitStack() as target, ThreadPoolExecutor(1) as pool:
         server = target.enter_context(redis_server(tmp_path, *persistence, name=server_name(release)))
-        fill(type("Leader", (), {"client": lambda db=0: raw(*cluster.address("A"), db=db)}))
+        fill(SimpleNamespace(client=lambda db=0: raw(*cluster.address("A"), db=db)))
         writer = pool.submit(write, cluster, seed, is_stopped, release == "7.4")
         stack.callback(is_stopped.set)
         process = tool.enter_context(exporting(cluster, server.url))
@@ -129,6 +131,6 @@ def test_the_standby_ends_equal_after_kills_of_the_tool_the_leader_and_the_targe
         confirm(process)
         code, summary, errors = ending(process)
         assert (code, summary["ok"]) == (0, True), errors
-        eventually(lambda: not any(server.client(db).keys("brief:*") for db in (0,)), "the brief keys expire")
+        eventually(lambda: not server.client().execute_command("KEYS", "brief:*"), "the brief keys expire")
         assert contents(server.client) == cluster_contents(cluster)
         assert server.client().execute_command("LLEN", "history") > 20
