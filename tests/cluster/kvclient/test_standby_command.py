@@ -119,9 +119,9 @@ def test_the_cluster_needs_an_admin_and_the_target_the_documented_rights(make_cl
     rules = ("--user", "copy", "on", ">other", "~*", "+@all", "-@admin")
     with redis_server(tmp_path, *rules) as server:
         url = server.url.replace("//", "//copy:other@")
-        code, _, errors = kvclient(
-            "export", url, "--follow", "--node", f"redis://app:secret@{HOST}:{cluster.address('A')[1]}"
-        )
+        with exporting(cluster, url, "--user", "app", KVCLIENT_PASSWORD="secret") as process:
+            confirm(process)
+            code, _, errors = ending(process)
         assert (code, "needs an admin" in errors, server.client().execute_command("DBSIZE")) == (1, True, 0), errors
         with exporting(cluster, url) as process:
             confirm(process)

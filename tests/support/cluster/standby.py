@@ -25,8 +25,9 @@ PARKING_MS = 60_000_000_000_000
 
 
 @contextmanager
-def exporting(cluster, url, *options):
-    with start("export", url, "--follow", "--json", *nodes(cluster), *options, stdin=subprocess.PIPE) as process:
+def exporting(cluster, url, *options, **variables):
+    arguments = "export", url, "--follow", "--json", *nodes(cluster), *options
+    with start(*arguments, stdin=subprocess.PIPE, **variables) as process:
         (watchdog := Timer(2 * HANG_S, process.kill)).start()
         try:
             yield process
