@@ -477,3 +477,8 @@ def document_method(method: F, request: Callable[..., Any]) -> F:
 def access_of(client: Calls) -> tuple[tuple[Node, ...], Credentials, ssl.SSLContext | None]:
     """Return a client's nodes, credentials and TLS context, for tools that open their own connections."""
     return client._nodes, client._credentials, client._tls
+
+
+def dedicate_to_copy(client: Calls, identity: str) -> None:
+    """Let a client that has no connection yet use every member of this cluster, and no other cluster."""
+    client._pinned, client._discovery = identity, Discovery(client._nodes, is_copy=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import sys
 import time
-from collections.abc import Callable
+from dataclasses import replace
 from datetime import UTC, datetime
 from math import inf
 
@@ -25,19 +25,27 @@ from kvclient.migration.servers.connection import Endpoint
 from kvclient.migration.servers.libraries import compare_libraries, list_libraries
 from kvclient.migration.servers.server import Server
 from kvclient.migration.standby.comparing import StandbyVerification, Writers, without_own_keys
-from kvclient.migration.standby.exporter import COPYING, ROUND_S, TO_FINISH, WAITING, Exporter, Progress
+from kvclient.migration.standby.exporter import ROUND_S, TO_FINISH, WAITING, Exporter, Progress
 from kvclient.migration.standby.finishing import finish
 from kvclient.migration.standby.standby import check_kind
+from kvclient.nodes import parse_nodes
 
 EVENT_S, TERMINAL_S, LOG_S = 1.0, 10.0, 60.0
 """How often the progress is printed as JSON, on a terminal, and elsewhere."""
+LATE_S = 5.0
+"""A line is also printed when the lag rises above this, or falls below it."""
 
 
-def finish_standby(target: Endpoint, display: Display) -> None:
+def finish_standby(target: Endpoint, display: Display, *, is_compared: bool = False) -> None:
     """Run `kvclient export --finish`. Raises MigrationError."""
     report = Report(display.show)
     with Server(target) as server:
+        now_ms = server.now_ms()
         state, returned, was_written = finish(server, report)
+    if not state.has_caught_up:
+        report.incomplete("the first copy had not caught up, so the standby has an older state of the cluster")
+    elif not is_compared and now_ms - state.current_ms < 1000 * LATE_S:
+        report.warn("the cluster was working a moment ago. Whatever it accepts from now on is not copied")
     if was_written:
         report.warn(f"another client or an eviction has changed {target.name}, so it may differ from the cluster")
     if state.lacking:
@@ -54,15 +62,13 @@ class Following:
         self._cluster, self._target, self._display, self._as_json = cluster, target, display, as_json
         self._confirmation = Confirmation()
         self._identity = ""
-        self._shown_s, self._phase, self._lag_s = -inf, "", 0.0
+        self._shown_s, self._situation = -inf, ("", False)
+        self._lag_s_max = 0.0  # since the previous line
 
-    def run(self, identity: str, open_client: Callable[[str], KVClient]) -> None:
-        """`open_client` pins a client to a cluster identity. Raises MigrationError."""
+    def run(self, identity: str, client: KVClient) -> None:
+        """Raises MigrationError."""
         self._identity = self._check(identity)
-        with (
-            open_client(self._identity) as client,
-            Exporter(client, self._identity, self._target, _say, self._display.foresee) as exporter,
-        ):
+        with client, Exporter(client, self._identity, self._target, _say, self._display.foresee) as exporter:
             self._round(exporter)
             echo(f"To switch to the standby, stop all writers. Then {self._confirmation.how}.", err=True)
             while True:
@@ -70,7 +76,7 @@ class Following:
                 while not self._confirmation.wait(pause_s):
                     begin = time.monotonic()
                     pause_s = (ROUND_S if self._round(exporter) else EVENT_S) + begin - time.monotonic()
-                if self._end(exporter):
+                if self._end(exporter, client):
                     return
 
     def _check(self, identity: str) -> str:
@@ -101,7 +107,7 @@ class Following:
 
     # --- ending ---
 
-    def _end(self, exporter: Exporter) -> bool:
+    def _end(self, exporter: Exporter, client: KVClient) -> bool:
         """Return False if the run continues."""
         echo("Catching up and comparing. Keep the writers stopped.", err=True)
         self._catch_up(exporter)
@@ -109,7 +115,7 @@ class Following:
         self._catch_up(exporter, writers := Writers())
         while not writers.keys:
             writers = Writers()
-            report, problems = self._compare()
+            report, problems = self._compare(client.node)
             self._catch_up(exporter, writers)
             if not (writers.keys or (writers.has_returned and report.has_problems)):
                 self._conclude(exporter, report, problems)
@@ -126,14 +132,17 @@ class Following:
 
     def _catch_up(self, exporter: Exporter, writers: Writers | None = None) -> None:
         if not self._round(exporter, writers) and not self._round(exporter, writers):
-            raise MigrationError(f"the standby cannot be compared with the cluster now. {TO_FINISH}")
+            raise MigrationError(
+                f"the two sides cannot be compared now. Repeat the command to keep following. {TO_FINISH}"
+            )
 
-    def _compare(self) -> tuple[Report, list[Problem | str]]:
+    def _compare(self, node: str) -> tuple[Report, list[Problem | str]]:
         """The differences are not shown yet, because a forgotten writer may explain them."""
         self._event("verifying")
         problems: list[Problem | str] = []
         report = Report(lambda each: problems.append(each) if len(problems) < REMEMBERED_MAX else None)
-        with Server(self._cluster, self._identity) as cluster, Server(self._target) as standby:
+        endpoint = replace(self._cluster, addresses=parse_nodes(node))  # The configured nodes may be gone by now.
+        with Server(endpoint, self._identity) as cluster, Server(self._target) as standby:
             source = ServerSource(cluster, without_own_keys())
             total = source.count(None) if sys.stderr.isatty() else None
             with read_ahead(source.read(None, report)) as ahead, progress("Comparing", total, ahead) as items:
@@ -149,7 +158,7 @@ class Following:
         if report.has_problems:
             display.show(f"the standby differs from the cluster, so it has not been made ready. {TO_FINISH}")
             return
-        finish_standby(self._target, display)
+        finish_standby(self._target, display, is_compared=True)
         writers = Writers()
         try:
             with Server(self._target) as standby:
@@ -170,18 +179,17 @@ class Following:
             echo(json.dumps({"event": name, **fields}))
 
     def _show(self, latest: Progress) -> None:
-        """The lag that is shown is the greatest since the previous line."""
-        self._lag_s = max(self._lag_s, latest.lag_seconds or 0.0)
-        is_brief = sys.stderr.isatty() or latest.phase == COPYING or latest.behind > 0
-        interval_s = EVENT_S if self._as_json else TERMINAL_S if is_brief else LOG_S
-        if latest.phase == self._phase and time.monotonic() < self._shown_s + interval_s:
+        lag_s = latest.lag_seconds
+        self._lag_s_max = max(self._lag_s_max, lag_s or 0.0)
+        is_late = latest.phase != WAITING and (lag_s is None or lag_s >= LATE_S)
+        interval_s = EVENT_S if self._as_json else TERMINAL_S if is_late or sys.stderr.isatty() else LOG_S
+        if (latest.phase, is_late) == self._situation and time.monotonic() < self._shown_s + interval_s:
             return
-        if latest.lag_seconds is not None:
-            latest = latest._replace(lag_seconds=round(self._lag_s, 3))
-        self._shown_s, self._phase, self._lag_s = time.monotonic(), latest.phase, 0.0
-        self._event("progress", **latest._asdict())
+        lag_s_max, self._lag_s_max = self._lag_s_max, 0.0
+        self._shown_s, self._situation = time.monotonic(), (latest.phase, is_late)
+        self._event("progress", **latest._asdict() | {"lag_seconds": None if lag_s is None else round(lag_s_max, 3)})
         if not self._as_json:
-            echo(printable(f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ} {_sentence(latest)}"), err=True)
+            echo(printable(f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ} {_sentence(latest, lag_s_max)}"), err=True)
 
 
 def _say(text: str) -> None:
@@ -192,13 +200,15 @@ def _listed(writers: Writers) -> str:
     return ", ".join(quoted(key[:KEY_BYTES_SHOWN]) for key in writers.keys)
 
 
-def _sentence(latest: Progress) -> str:
-    if latest.lag_seconds is None or not latest.seq:
+def _sentence(latest: Progress, lag_s_max: float) -> str:
+    if latest.lag_seconds is None:
         state = f"The standby has {keys_text(latest.keys)}, and is not usable yet."
     else:
         behind = f" and {latest.behind:,} log entries" if latest.behind else ""
         lag = f"{latest.lag_seconds:,.1f} s{behind}"
         state = f"The standby has {keys_text(latest.keys)} at seq {latest.seq:,}, and lags by {lag}."
+        if lag_s_max >= latest.lag_seconds + 1:
+            state += f" Since the previous line, it has lagged by up to {lag_s_max:,.1f} s."
     if latest.phase == WAITING:
         return f"Waiting, because {latest.problem}. {state}"
     return f"{latest.phase.capitalize()}. {state}"

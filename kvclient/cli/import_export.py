@@ -105,7 +105,7 @@ def run(job: Job, options: Options) -> int:
                 finish_standby(remote, display)
             else:
                 following = Following(cluster, remote, display, as_json=options.form is Form.JSON)
-                following.run(options.cluster_identity(), lambda identity: options.client(pins=identity))
+                following.run(options.cluster_identity(), options.client())
         is_complete = True
     except KeyboardInterrupt as interrupt:
         echo(

@@ -120,7 +120,7 @@ class Display:
             )
 
 
-def _describe_standby(seq: int, current_ms: int | None, returned_jobs: int) -> str:
+def _describe_standby(seq: int, current_ms: int, returned_jobs: int) -> str:
     until = f"seq {seq:,}"
     if current_ms:
         when = datetime.fromtimestamp(current_ms / 1000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")

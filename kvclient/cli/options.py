@@ -41,7 +41,7 @@ class Options:
     db: int | None = None
     security: SecurityOptions = field(default_factory=SecurityOptions)
 
-    def client(self, *, pins: bool | str = True) -> KVClient:
+    def client(self, *, pins: bool = True) -> KVClient:
         return self.security.client(self.nodes or None, db=self.db, timeouts=self.timeouts, pins=pins)
 
     def cluster_identity(self) -> str:

@@ -80,12 +80,11 @@ class SecurityOptions:
         *,
         db: int | None = None,
         timeouts: Timeouts | None = None,
-        pins: bool | str = True,
+        pins: bool = True,
     ) -> KVClient:
         """Create a client. Raises click.UsageError if an option, a variable, a file or an address is invalid.
 
-        Without `pins`, the client reaches any cluster, and the caller compares the identities. A string is the
-        identity to pin.
+        Without `pins`, the client reaches any cluster, and the caller compares the identities.
         """
         try:
             tls = self.tls_files() if self.asks_for_tls() else None
@@ -96,7 +95,7 @@ class SecurityOptions:
                 username=self.user,
                 password=self.password(),
                 tls=tls,
-                cluster_identity=self.cluster_identity if pins is True else pins or "",
+                cluster_identity=self.cluster_identity if pins else "",
             )
         except ValueError as error:
             raise click.UsageError(str(error)) from None

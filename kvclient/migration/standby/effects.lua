@@ -179,6 +179,8 @@ local function end_loading()
   for _, row in ipairs(others) do verbs[row[2]](row) end
 end
 
+local failing = {0, 'READY', ''} -- the row that an error concerns
+
 -- `may_load_on` says that the next rows may belong to a stream that is being loaded.
 local function apply(rows, may_load_on)
   local first = call('LINDEX', LOADING, 0)
@@ -190,6 +192,7 @@ local function apply(rows, may_load_on)
     if loading and verb == 'XGROUP' then -- Newer servers limit a group's entries-read to the stream's entries-added.
       deferred[#deferred + 1] = row
     end
+    failing = row
     use(row[1])
     verbs[verb](row)
   end

@@ -11,6 +11,7 @@ from itertools import chain
 from math import inf
 from typing import NamedTuple, Self
 
+from kvclient.calls import dedicate_to_copy
 from kvclient.client import KVClient
 from kvclient.errors import CommandError, Compacted, Diverged, NotApplied, PermissionDenied, Unknown, WrongCluster
 from kvclient.feed import Change, ChangePage
@@ -20,7 +21,7 @@ from kvclient.migration.servers.connection import Endpoint
 from kvclient.migration.servers.libraries import LIST_LIBRARIES, parse_libraries
 from kvclient.migration.servers.receipts import RECEIPTS
 from kvclient.migration.servers.server import Interrupted, Server
-from kvclient.migration.standby.standby import START, START_OVER, Marker, Standby, State, check_kind, read_marker
+from kvclient.migration.standby.standby import START, START_OVER, Marker, Moved, Standby, State, check_kind, read_marker
 from kvclient.migration.standby.steps import Native, Steps
 from kvclient.replies import ErrorReply
 from kvclient.requests import command
@@ -47,7 +48,7 @@ class Progress(NamedTuple):
 
     phase: str
     seq: int
-    behind: int
+    behind: int | None
     keys: int
     lag_seconds: float | None
     problem: str = ""
@@ -56,7 +57,7 @@ class Progress(NamedTuple):
 class Exporter:
     """One run of `kvclient export --follow`. All methods raise MigrationError, or KVError if the cluster refuses.
 
-    `cluster` must be pinned to `identity`. `say` gets the warnings, and `foresee` what the standby cannot hold."""
+    `cluster` is a new client. `say` gets the warnings, and `foresee` what the standby cannot hold."""
 
     def __init__(
         self,
@@ -66,6 +67,7 @@ class Exporter:
         say: Callable[[str], None],
         foresee: Callable[[Problem], None],
     ) -> None:
+        dedicate_to_copy(cluster, identity)
         self._cluster, self._identity, self._target = cluster, identity, target
         self._say, self._foresee = say, foresee
         self._owner = secrets.token_hex(8)
@@ -103,7 +105,8 @@ class Exporter:
                 yield self._progress(WAITING, f"the cluster is unavailable ({error})")
         except Interrupted as error:
             self._close()
-            yield self._progress(WAITING, f"{self._target.name} is unavailable ({error})")
+            problem = "has a marker that was changed" if isinstance(error, Moved) else f"is unavailable ({error})"
+            yield self._progress(WAITING, f"{self._target.name} {problem}")
         except (Diverged, WrongCluster):
             raise MigrationError(self._of_another_history()) from None
 
@@ -122,7 +125,7 @@ class Exporter:
             if inspect:
                 inspect(standby.server, page.changes)
             self._apply(standby, page, started_ms)
-            yield self._progress(FOLLOWING if page.seq else COPYING)
+            yield self._progress(FOLLOWING if self._state.has_caught_up else COPYING)
 
     def inspect_rest(self, server: Server, inspect: Inspect) -> None:
         """Show the changes after the last round to `inspect`, without applying them. Raises KVError."""
@@ -174,10 +177,11 @@ class Exporter:
             examples = dict.fromkeys([*state.lacking, *((db, key[:200].hex()) for db, key in steps.field_ttls)])
             state = replace(state, lacking=tuple(examples)[:EXAMPLES])
         if page.seq >= self._end_seq:
-            state = replace(state, current_ms=started_ms)
+            state = replace(state, current_ms=started_ms, has_caught_up=True)
         elif page.seq and page.changes:
-            state = replace(state, current_ms=max(state.current_ms or 0, page.changes[-1].time_ms))
-        self._store(steps, replace(state, cursor=page.cursor), is_due=bool(page.changes))
+            state = replace(state, current_ms=max(state.current_ms, page.changes[-1].time_ms))
+        is_due = bool(page.changes) or state.has_caught_up != self._state.has_caught_up
+        self._store(steps, replace(state, cursor=page.cursor), is_due=is_due)
 
     def _store(self, steps: Steps, state: State, *, is_due: bool = False) -> None:
         if self._standby is not None and (is_due or time.monotonic() >= self._beat_s + BEAT_S):
@@ -190,8 +194,9 @@ class Exporter:
 
     def _progress(self, phase: str, problem: str = "") -> Progress:
         state, now_ms = self._state, 1000 * time.monotonic() + self._clock_offset_ms
-        lag_s = None if state.current_ms is None else max(0.0, now_ms - state.current_ms) / 1000
-        return Progress(phase, state.seq, max(0, self._end_seq - state.seq), self._keys, lag_s, problem)
+        lag_s = max(0.0, now_ms - state.current_ms) / 1000 if state.has_caught_up else None
+        behind = None if phase == WAITING else max(0, self._end_seq - state.seq)
+        return Progress(phase, state.seq, behind, self._keys, lag_s, problem)
 
     # --- libraries ---
 

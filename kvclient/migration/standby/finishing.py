@@ -48,8 +48,13 @@ def _take_over(server: Server) -> Marker:
     """Safety: no exporter may write once the first TTL is restored."""
     while True:
         if (marker := server.retry(lambda: read_marker(server))) is None:
+            if not (keys := ServerSource(server).count(None)):
+                raise MigrationError(
+                    f"{server.name} is empty. Either the URL is wrong, or the standby has lost its data"
+                )
             raise MigrationError(
-                f"{server.name} is no standby. It is finished already, or has lost its data, or the URL is wrong"
+                f"{server.name} has data (keys: {keys:,}), but nothing to finish. If the URL is right, the standby is "
+                "finished already, and ready for your applications"
             )
         state = marker.state
         if marker.fault or not state.seq:

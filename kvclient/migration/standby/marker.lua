@@ -62,6 +62,7 @@ use(0)
 call('HSET', MARKER, 'state', state, 'written_ms', text(now))
 if not is_applied then -- Safety: Redis does not undo a script, so the data now equals no state of the cluster.
   detail = type(failure) == 'table' and failure.err or tostring(failure)
+  detail = string.format('%s of %q in database %d: %s', failing[2], failing[3]:sub(1, 200), failing[1], detail)
   call('HSET', MARKER, 'fault', detail)
 elseif options.starts_over then
   call('HDEL', MARKER, 'fault')

@@ -33,7 +33,8 @@ FORMAT = 1
 START = "0"
 START_OVER = "To start over, use an empty server, or empty this one with FLUSHALL if nothing in it is needed"
 _REFUSALS = {
-    "occupied": "has other data (keys: {}), and --follow needs a server of its own. Nothing was written. " + START_OVER,
+    "occupied": "has other data (keys: {}), and --follow needs an empty server. Nothing was written. If this is "
+    "a standby that is finished, stop repeating the command",
     "written": "was changed by another client, an eviction or a failover, so the export has stopped, and has "
     "overwritten nothing. If your application uses it now, repeat the command with --finish in place of --follow. "
     + START_OVER,
@@ -42,7 +43,8 @@ _REFUSALS = {
     "evicting": "is nearly full, and its policy {} would evict keys; raise its maxmemory, then repeat the command",
     "database": "does not let this user select database {}, which the cluster uses; correct that, then repeat the "
     "command",
-    "failed": "could not apply a change ({}), so its copy is incomplete. Repeat the command to copy again",
+    "failed": "could not apply a change ({}), so its copy is incomplete. Correct the cause, then repeat "
+    "the command to copy again",
 }
 """What the outcomes of marker.lua say about the server. Only the last one has changed any data."""
 
@@ -55,7 +57,10 @@ class Moved(Interrupted):
 class State:
     """What an exporter stores in the marker.
 
-    The standby has every write that the cluster `identity` had acknowledged at `current_ms` of cluster time. `owner` is
+    The standby has every write that the cluster `identity` had acknowledged at `current_ms` of cluster time. The first
+    copy starts from an older snapshot, and ends when it `has_caught_up` with the log.
+
+    `owner` is
     random for each run, and empty once --finish has begun. `step` makes each state unique. `lacking` has examples of
     the hashes whose field TTLs the server could not hold, by database and with the key in hexadecimal."""
 
@@ -63,13 +68,14 @@ class State:
     owner: str = ""
     step: int = 0
     cursor: str = START
-    current_ms: int | None = None
+    current_ms: int = 0
+    has_caught_up: bool = False
     has_field_ttls: bool = False
     lacking: tuple[tuple[int, str], ...] = ()
 
     @property
     def seq(self) -> int:
-        """It is 0 until the first copy is complete."""
+        """It is 0 during the snapshot."""
         return int(self.cursor.partition("-")[0])
 
     def encode(self) -> bytes:
@@ -140,7 +146,10 @@ class Standby:
         self.server, self.state, self._warn = server, state, warn
         self.keys = 0
         self._clock_offset_ms = server.now_ms() - 1000 * time.time()
-        [names] = server.exchange(0, [pack((b"COMMAND", b"LIST", b"FILTERBY", b"ACLCAT", b"write"))])
+        questions = (b"COMMAND", b"LIST", b"FILTERBY", b"ACLCAT", b"write"), (b"EXISTS", secrets.token_hex(16))
+        names, exists = server.exchange(0, [*map(pack, questions)])
+        if isinstance(exists, ErrorReply):
+            raise MigrationError(f"--follow needs a user with all keys, but {server.refusal(exists)}")
         if isinstance(names, ErrorReply) or not {"cmdstat_info", "rdb_last_save_time"} <= self._statistics():
             raise MigrationError(
                 f"--follow cannot tell whether other clients write to {server.name}; allow COMMAND and all of INFO"

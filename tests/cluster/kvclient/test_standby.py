@@ -12,7 +12,7 @@ from kvclient.migration.standby import exporter
 from tests.support.cluster.checkpoints import SMALL, make_checkpoint
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
-from tests.support.cluster.migration import FAR_MS, fill, library, losing_replies, raw, redis_server
+from tests.support.cluster.migration import FAR_MS, fill, kvclient, library, losing_replies, raw, redis_server
 from tests.support.cluster.standby import Export, cluster_contents, contents, standby_contents
 from tests.support.kvclient.feed import back_up, compact, restore_in_place
 from tests.support.redis_server import require_redis
@@ -198,7 +198,7 @@ def test_a_paused_exporter_that_was_replaced_applies_nothing_twice(export, stack
 def test_a_change_that_fails_halfway_makes_the_copy_unusable_until_it_is_repeated(export, stack):
     export.theirs("ACL", "SETUSER", "default", "-sadd")
     export.ours("EVAL", "redis.call('RPUSH', 'jobs', 'second') redis.call('SADD', 'set', 'm')", 0)
-    stops(export, "could not apply a change")
+    stops(export, 'could not apply a change .SADD of "set" in database 0')
     with pytest.raises(MigrationError, match="only a part"):
         export.finish()
     export.theirs("ACL", "SETUSER", "default", "+sadd")
@@ -295,3 +295,14 @@ def test_a_first_copy_that_has_not_ended_cannot_be_finished(single, server, stac
     assert next(export.exporter.round())[::4] == ("copying", None)
     with pytest.raises(MigrationError, match="first copy has not ended"):
         export.finish()
+
+
+def test_a_snapshot_without_the_later_log_does_not_count_as_ready(single, server, stack):
+    export = Export(single, server, stack)
+    export.ours("SET", "old", "v")
+    make_checkpoint(single)
+    export.ours("SET", "new", "v")
+    progress = next(export.exporter.round())
+    assert (progress.phase, progress.lag_seconds, progress.keys) == ("copying", None, 1)
+    code, output, errors = kvclient("export", server.url, "--finish")
+    assert (code, "had not caught up" in errors, "ready" in output) == (1, True, False)

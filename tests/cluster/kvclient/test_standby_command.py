@@ -81,6 +81,17 @@ def test_without_a_cluster_the_export_waits_and_one_command_makes_the_standby_re
     assert "finished already" in kvclient("export", server.url, "--finish")[2]
 
 
+def test_one_address_is_enough_to_outlive_its_node(cluster, server):
+    follower = cluster.followers()[0]
+    with exporting(cluster, server.url, through=[follower]) as process:
+        await_event(process, phase="following")
+        cluster.kill(follower)
+        cluster.client(cluster.wait_for_leader()).set("later", "v")
+        confirm(process)
+        code, _, errors = ending(process)
+    assert (code, server.client().execute_command("GET", "later")) == (0, b"v"), errors
+
+
 def test_a_second_exporter_and_other_copies_are_refused(single, server, tmp_path):
     with exporting(single, server.url) as process:
         await_event(process, phase="following")
@@ -123,6 +134,10 @@ def test_the_cluster_needs_an_admin_and_the_target_the_documented_rights(make_cl
             confirm(process)
             code, _, errors = ending(process)
         assert (code, "needs an admin" in errors, server.client().execute_command("DBSIZE")) == (1, True, 0), errors
+        server.client().execute_command("ACL", "SETUSER", "narrow", "on", ">other", "~k", "~export:*", "+@all")
+        with exporting(cluster, url.replace("copy", "narrow")) as process:
+            confirm(process)
+            assert "needs a user with all keys" in ending(process)[2]
         with exporting(cluster, url) as process:
             confirm(process)
             assert ending(process)[0] == 0

@@ -25,8 +25,8 @@ PARKING_MS = 60_000_000_000_000
 
 
 @contextmanager
-def exporting(cluster, url, *options, **variables):
-    arguments = "export", url, "--follow", "--json", *nodes(cluster), *options
+def exporting(cluster, url, *options, through=(), **variables):
+    arguments = "export", url, "--follow", "--json", *nodes(cluster, *through), *options
     with start(*arguments, stdin=subprocess.PIPE, **variables) as process:
         (watchdog := Timer(2 * HANG_S, process.kill)).start()
         try:
@@ -90,7 +90,7 @@ class Export:
         self.said, self.foreseen = [], []
         self._endpoint = Endpoint("the standby", (Node(HOST, port or server.port),))
         identity = eventually(lambda: cluster.info(leader).get("cluster_identity"), "the cluster has an identity")
-        client = stack.enter_context(KVClient(addresses(cluster), cluster_identity=identity))
+        client = stack.enter_context(KVClient(addresses(cluster)))
         self.exporter = Exporter(client, identity, self._endpoint, self.said.append, self.foreseen.append)
         stack.enter_context(self.exporter)
 
