@@ -4,7 +4,8 @@ A cluster with TLS serves the string workloads and the application of applicatio
 freezes a node, writes a checkpoint and adds or removes a member, among random faults. Nodes restart with their first
 member list. Once the cluster has recovered, an endless script is killed and one member loses its disk. The traffic
 then stops for the checks. Two archivers run throughout, and each round recovers deleted keys (backups.py).
-In the end, the workers must empty the queues above `maxmemory`.
+An export keeps a Redis in step, and is killed in every other round (standby.py). In the end, the workers must empty
+the queues above `maxmemory`, and the standby must equal the cluster.
 """
 
 from __future__ import annotations
@@ -40,6 +41,7 @@ from tests.torture.mixed.checks import check_copies, check_evictions, check_feed
 from tests.torture.mixed.cluster import MACHINES, ChangingCluster
 from tests.torture.mixed.connection import Connection
 from tests.torture.mixed.nemesis import IN_EVERY_ROUND, KINDS, MEMBERS_MAX, SCRIPT_KEY, Operator
+from tests.torture.mixed.standby import Standby, find_server
 from tests.torture.nemesis import Fault, plan
 from tests.torture.options import Options
 from tests.torture.run import Rounds, Run, Totals
@@ -69,6 +71,8 @@ class MixedRounds(Rounds):
         self.application = Application(self.cluster, options.node["request_timeout_ms"])
         self.nemesis = Operator(self.cluster, f"{seed} {options.number}", self.application.socket_timeout_s)
         self.backups = Backups(self.cluster, self.application.counts)
+        server = find_server()
+        self.standby = Standby(self.cluster, self.application.counts, server) if server else None
         self.shared = Shared([], faults=self.application.faults)
         self._balanced: list[str] = []
         """The members over which the clients of the string workloads spread."""
@@ -78,10 +82,14 @@ class MixedRounds(Rounds):
         self._ask(*ADD_WORKER_USER)
         self._ask("CONFIG", "CLUSTERSET", "worker_user", WORKER_USER)
         self.backups.restart_archiver()
+        if self.standby:
+            self.standby.start()
 
     def close(self, totals: Totals) -> None:
         totals.application += self.application.counts
         self.backups.close()
+        if self.standby:
+            self.standby.close()
         try:
             super().close(totals)
         finally:
@@ -100,6 +108,8 @@ class MixedRounds(Rounds):
             self._wait_for_progress()
             with self.backups.recovering(f"deleted{self.rounds}", Random(f"recover {name}"), PLAN_S):
                 nemesis.after(Random(f"archive {name}").uniform(0, PLAN_S), self.backups.restart_archiver)
+                if self.standby and self.rounds % 2:
+                    nemesis.after(Random(f"export {name}").uniform(0, PLAN_S), self.standby.kill)
                 faults_s = time.monotonic()
                 nemesis.run_faults(faults, PLAN_S + self.application.socket_timeout_s + OVERTIME_S)
                 healed_s = time.monotonic()
@@ -129,6 +139,8 @@ class MixedRounds(Rounds):
         self._drain_above_maxmemory()
         client = self.cluster.client(self.cluster.wait_for_leader(), db=DATABASE)
         check_jobs(client, self.application.owed, self.application.dropped)
+        if self.standby:
+            self.standby.check_switch()
         self.backups.check_restore()
 
     def _drain_above_maxmemory(self) -> None:
@@ -210,6 +222,8 @@ class MixedRounds(Rounds):
         check_evictions(self.entries)
         check_pauses(application.changes, self.entries)
         self.backups.wait_for_archive()
+        if self.standby:
+            self.standby.wait_for(self.entries[-1][0])
 
     def _read_rest_of_feed(self) -> bool:
         for id in self.cluster.ids:
@@ -223,6 +237,8 @@ class MixedRun(Run):
     command = f"{Run.command} --mixed"
 
     def _create(self, directory: Path, options: Options) -> Rounds:
+        if not find_server():
+            self._log("the standby is left out, because no suitable Redis is installed (make redis-servers)")
         pick = Random(f"mixed {self._seed} {options.number}").choice
         node = options.node | pick((PRODUCT_TIMEOUTS, STABLE_TIMEOUTS))
         node |= {"heartbeat_ms": 100, "request_timeout_ms": pick((2000, 4000)), "close_when_unavailable": pick((0, 1))}

@@ -14,6 +14,7 @@ from tests.torture.mixed.application import ADD_WORKER_USER, COUNTERS, DATABASE,
 from tests.torture.mixed.checks import check_copies, check_feed, check_jobs, check_pauses
 from tests.torture.mixed.cluster import FOUNDER, ChangingCluster
 from tests.torture.mixed.run import MixedRun
+from tests.torture.mixed.standby import find_server
 
 SEED = 2
 """Its cluster has long election timeouts, and its pause begins before the other faults can idle the workers."""
@@ -25,6 +26,9 @@ def test_short_mixed_run_has_no_violations(tmp_path: Path, library: Path) -> Non
     assert totals.violations == []
     assert totals.rounds == totals.exits["outdated disk"] == 1
     assert (totals.application["recoveries"], totals.application["restores"]) == (4, 1)
+    if find_server():
+        assert totals.application["exports killed"] == 1
+        assert totals.application["standby keys compared"] > 0
 
 
 @pytest.fixture
