@@ -18,6 +18,10 @@ const prefix = process.env.KEY_PREFIX ?? 'bull'
 const age = Number(process.env.RESULT_TTL)
 const retention = age ? { defaultJobOptions: { removeOnComplete: { age } }, streams: { events: { maxLen: 200 } } } : {}
 
+function record(event, number) {
+  if (process.env.RECORD_TIMES) console.log(`${event} ${number} ${process.pid} ${Date.now() / 1000}`)
+}
+
 function open() {
   if (Bull) return new Bull(name, url ?? `redis://${connection.host}:${connection.port}`, { prefix }).on('error', report)
   return new Queue(name, { connection, prefix, ...retention }).on('error', report)
@@ -31,6 +35,7 @@ async function produce() {
     for (let line; !(line = await lines.next()).done; ) {
       const [number, delayS = 0] = line.value.split(' ').map(Number)
       jobs.push([number, (await repeat(() => queue.add('double', { number }, { delay: 1000 * delayS }))).id])
+      record('queued', number)
       console.log(`sent ${number}`)
     }
   }
@@ -55,7 +60,9 @@ async function addFlows() {
 }
 
 async function double({ data: { number } }) {
+  record('started', number)
   if (existsSync(process.env.SLOW_WHILE_EXISTS ?? '')) await sleep(500)
+  record('ended', number)
   console.log(`ran ${number}`)
   return 2 * number
 }

@@ -8,6 +8,9 @@ the end of its input, a program in WITH_RESULTS prints `result N` for each job w
 The programs of test_recovery_drill.py also accept a delay in seconds after a job's number, and empty their queue in the
 role `purge`. Their jobs take half a second while the file named by SLOW_WHILE_EXISTS exists. SERVER_URL replaces the
 nodes, and KEY_PREFIX changes the names of their keys (RQ has its own variable).
+
+With RECORD_TIMES, the programs of test_standby_drill.py also print `queued`, `started` and `ended`, each followed by
+the job's number, the ID of the producer or worker, and the Unix time.
 """
 
 from __future__ import annotations
@@ -94,6 +97,13 @@ class Application:
         """They start again at the next call of `jobs_run`."""
         for worker in self._workers:
             kill_group(worker)
+
+    def move_to(self, nodes: list[tuple[str, int]]) -> None:
+        """Kill all processes, and start a producer and WORKERS workers for other nodes. Unsent jobs are dropped."""
+        self.close()
+        self._nodes = json.dumps(nodes)
+        self._producer = self._start("produce", subprocess.PIPE)
+        self._workers, self._waiters = [self._start("work") for _ in range(WORKERS)], []
 
     def run_role(self, role: str) -> None:
         """Run the program to its end in a role such as `purge`."""

@@ -28,9 +28,16 @@ def report(line: str) -> None:
     os.write(1, f"{line}\n".encode())  # A worker may redirect sys.stdout to its log.
 
 
+def record(event: str, number: int) -> None:
+    if os.environ.get("RECORD_TIMES"):
+        report(f"{event} {number} {os.getpgrp()} {time.time()}")
+
+
 def run(number: int) -> None:
+    record("started", number)
     if (file := os.environ.get("SLOW_WHILE_EXISTS")) and Path(file).exists():
         time.sleep(0.5)
+    record("ended", number)
     report(f"ran {number}")
 
 
@@ -46,6 +53,7 @@ def produce(send: Callable[..., object]) -> list[int]:
             except Exception as error:
                 report(f"error {error!r}")
                 time.sleep(0.1)
+        record("queued", number)
         report(f"sent {number}")
         numbers.append(number)
     return numbers

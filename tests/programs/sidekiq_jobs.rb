@@ -17,11 +17,17 @@ end
 $stdout.sync = true
 DRIVER_ERROR = defined?(RedisClient) ? RedisClient::Error : Redis::BaseError # Sidekiq 7 uses redis-client.
 
+def record(event, number)
+  $stdout.write("#{event} #{number} #{Process.pid} #{Time.now.to_f}\n") if ENV["RECORD_TIMES"]
+end
+
 class Job
   include Sidekiq::Worker
 
   def perform(number)
+    record("started", number)
     sleep 0.5 if File.exist?(ENV.fetch("SLOW_WHILE_EXISTS", ""))
+    record("ended", number)
     $stdout.write("ran #{number}\n")
   end
 end
@@ -38,6 +44,7 @@ else
   $stdin.each_line do |line|
     number, delay_s = line.split.map(&:to_i)
     delay_s ? Job.perform_in(delay_s, number) : Job.perform_async(number)
+    record("queued", number)
     puts "sent #{number}"
   rescue DRIVER_ERROR, Errno::ECONNRESET => error # redis-rb does not wrap a reset while it connects.
     puts "error #{error.inspect}"
