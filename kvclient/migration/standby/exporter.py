@@ -114,9 +114,10 @@ class Exporter:
         if not self._run_id:
             self._check_access()
         standby = self._standby or self._attach()
+        asked_s = time.monotonic()
         seconds, microseconds = self._cluster.execute(command("TIME"))
         started_ms = 1000 * int(seconds) + int(microseconds) // 1000
-        self._clock_offset_ms = started_ms - 1000 * time.monotonic()
+        self._clock_offset_ms = started_ms - 1000 * asked_s
         if inspect or time.monotonic() >= self._libraries_s + BEAT_S:
             self._copy_libraries(standby)
         for page in self._pages():
@@ -124,8 +125,9 @@ class Exporter:
                 self._check_access()
             if inspect:
                 inspect(standby.server, page.changes)
+            before = self._state
             self._apply(standby, page, started_ms)
-            yield self._progress(FOLLOWING if self._state.has_caught_up else COPYING)
+            yield self._progress(FOLLOWING if self._state.has_caught_up else COPYING, before=before)
 
     def inspect_rest(self, server: Server, inspect: Inspect) -> None:
         """Show the changes after the last round to `inspect`, without applying them. Raises KVError."""
@@ -192,9 +194,11 @@ class Exporter:
             self._keys, self._beat_s = self._standby.keys, time.monotonic()
         self._state = state
 
-    def _progress(self, phase: str, problem: str = "") -> Progress:
+    def _progress(self, phase: str, problem: str = "", before: State | None = None) -> Progress:
+        """The lag is greatest just before a page takes effect, so it counts from the state `before` that."""
         state, now_ms = self._state, 1000 * time.monotonic() + self._clock_offset_ms
-        lag_s = max(0.0, now_ms - state.current_ms) / 1000 if state.has_caught_up else None
+        current_ms = (before if before and before.has_caught_up else state).current_ms
+        lag_s = max(0.0, now_ms - current_ms) / 1000 if state.has_caught_up else None
         behind = None if phase == WAITING else max(0, self._end_seq - state.seq)
         return Progress(phase, state.seq, behind, self._keys, lag_s, problem)
 

@@ -57,12 +57,11 @@ class Moved(Interrupted):
 class State:
     """What an exporter stores in the marker.
 
-    The standby has every write that the cluster `identity` had acknowledged at `current_ms` of cluster time. The first
-    copy starts from an older snapshot, and ends when it `has_caught_up` with the log.
+    The standby has every write that the cluster `identity` had acknowledged at `current_ms`, by a node's clock. The
+    first copy starts from an older snapshot, and ends when it `has_caught_up` with the log.
 
-    `owner` is
-    random for each run, and empty once --finish has begun. `step` makes each state unique. `lacking` has examples of
-    the hashes whose field TTLs the server could not hold, by database and with the key in hexadecimal."""
+    `owner` is random for each run, and empty once --finish has begun. `step` makes each state unique. `lacking` has
+    examples of the hashes whose field TTLs the server could not hold, by database and with the key in hexadecimal."""
 
     identity: str
     owner: str = ""

@@ -84,6 +84,12 @@ def test_a_key_that_was_extended_keeps_its_whole_value_in_a_standby_that_lags(si
     assert 0 < export.theirs("PTTL", "lock") < 600_000
 
 
+def test_the_reported_lag_covers_the_time_for_which_a_write_was_missing(export):
+    export.ours("SET", "k", "v")
+    time.sleep(0.3)
+    assert next(export.exporter.round()).lag_seconds >= 0.3
+
+
 def test_no_change_is_applied_twice_if_replies_are_lost(single, server, stack, monkeypatch):
     export = Export(single, server, stack).catch_up()
     exchange, turns = exporter.Server.exchange, iter(range(1000))
