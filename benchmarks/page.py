@@ -359,6 +359,33 @@ def follows(parts: Parts) -> Iterator[str]:
     yield from table(head, rows, text_columns=0)
 
 
+def standby(parts: Parts) -> Iterator[str]:
+    """Show the greatest lag of all rounds, not their median."""
+    part = _part(parts, "standby")
+    rows = []
+    for label, work in (("Steady", "steady"), ("Full speed", "full/exported")):
+        if greatest := part.values(work, "kvnode", "lag_p100_seconds"):
+            median = partial(part.median, work, "kvnode")
+            lags = [cell_text(median(f"lag_p{percent}_seconds"), ".2f") for percent in (50, 99)]
+            cores = [cell_text(median(f"{name}_cores"), ".2f") for name in ("nodes", "export", "standby")]
+            rows.append([label, _rate(part, work, "kvnode"), " / ".join(lags), f"{max(greatest):.2f}", *cores])
+    head = ["Load", "Writes/s", "Lag (s)", "Greatest lag (s)", "Nodes (cores)", "Export (cores)", "Redis (cores)"]
+    yield from table(head, rows)
+    for size in part.sizes("switch"):
+        pair = ("full/exported", "kvnode"), ("full/alone", "kvnode")
+        ratios = part.ratios("per_second", *pair)
+        yield (
+            f"\nWithout the export, full speed is {_rate(part, *pair[1])} writes a second. In {len(ratios)} pairs of "
+            f"runs, the median ratio was {part.ratio('per_second', *pair):.2f}, and its range {span(ratios, '.2f')}."
+        )
+        figures = part.of(f"switch/{size}", "kvnode")[0].figures
+        yield (
+            f"The first copy of {size:,} keys took {figures['copy_seconds']:.1f} s, and `--finish` "
+            f"{figures['finish_seconds']:.1f} s. After all rounds, `done` took {figures['done_seconds']:.1f} s. "
+            f"The export used at most {mebibytes(figures['peak_bytes'])} MiB of memory."
+        )
+
+
 def deliveries(parts: Parts) -> Iterator[str]:
     part = _part(parts, "waiters")
     rows = []
@@ -574,6 +601,7 @@ BLOCKS: dict[str, Block] = {
     "security": security,
     "import": imports,
     "follow": follows,
+    "standby": standby,
     "recover": recoveries,
     "eviction": evictions,
     "one_key": one_key_recoveries,

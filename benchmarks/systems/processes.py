@@ -159,11 +159,7 @@ class Servers:
 
     def cpu_seconds(self) -> float:
         """Return the user and system CPU time that the servers have used so far."""
-        ticks = 0
-        for process in self.processes.values():
-            fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
-            ticks += int(fields[11]) + int(fields[12])
-        return ticks / os.sysconf("SC_CLK_TCK")
+        return sum(cpu_seconds(process.pid) for process in self.processes.values())
 
     def memory_bytes(self, name: str) -> int:
         """Return a server's proportional set size (PSS), or its RSS if the PSS is unavailable."""
@@ -198,6 +194,12 @@ class Servers:
 def parse_fields(text: str) -> Mapping[str, str]:
     """The `name:value` lines of an INFO reply."""
     return dict(line.split(":", 1) for line in text.splitlines() if ":" in line and not line.startswith("#"))
+
+
+def cpu_seconds(pid: int) -> float:
+    """Return the user and system CPU time that a process has used so far."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def resident_bytes(pid: int, *, peak: bool = False) -> int:
