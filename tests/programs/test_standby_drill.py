@@ -20,6 +20,7 @@ from threading import Event
 
 import pytest
 
+from kvclient import Timeouts
 from tests.programs.job_application import PROGRAMS, RECOVERY_S, WORKERS, Application
 from tests.programs.launching import SERVER
 from tests.support.cluster import migration
@@ -154,5 +155,6 @@ def test_jobs_continue_on_the_standby_after_all_nodes_are_killed(name, cluster, 
         assert len(twice & started) <= library.held
 
     # The last event was made after the kill and before it arrived, and its lag must lead back to the same cutoff.
+    # The lag errs on the high side, by the time that the export took to read the node's clock.
     assert events[-1]["seq"] == summary["seq"]
-    assert killed <= cutoff + events[-1]["lag_seconds"] <= events[-1]["time"] + 0.002  # Both figures are rounded.
+    assert killed <= cutoff + events[-1]["lag_seconds"] <= events[-1]["time"] + Timeouts().call_s
