@@ -105,16 +105,18 @@ def describe_parameter(parameter):
 
 def commands():
     """Yield each command's full name and its parameters, which are keyed by a flag or by "argument N"."""
-    left = [("kvnode", kvnode.cli.main), ("kvclient", kvclient.cli.main)]
-    for path, command in left:
-        context = click.Context(command, **command.context_settings)
+    left = [("kvnode", kvnode.cli.main, None), ("kvclient", kvclient.cli.main, None)]
+    for path, command, parent in left:
+        # click caches a command's help option, whose names come from the parent's context.
+        context = click.Context(command, parent, **command.context_settings)
         parameters = command.get_params(context)
         arguments = (each for each in parameters if isinstance(each, click.Argument))
         options = (each for each in parameters if isinstance(each, click.Option))
         named = {f"argument {number}": each for number, each in enumerate(arguments, 1)}
         yield path, named | {flag: each for each in options for flag in (*each.opts, *each.secondary_opts)}
         if isinstance(command, click.Group):
-            left += [(f"{path} {name}", command.get_command(context, name)) for name in command.list_commands(context)]
+            names = command.list_commands(context)
+            left += [(f"{path} {name}", command.get_command(context, name), context) for name in names]
 
 
 def describe_command(parameters):
