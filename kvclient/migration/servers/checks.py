@@ -85,6 +85,11 @@ def _check_freshness(server: Server, report: Report) -> None:
         report.cannot_check("replication", f"whether {server.name} is a replica that has lost its primary; allow INFO")
 
 
+def refuse_replica(target: Server) -> None:
+    if target.info.get("role") == "slave":
+        raise MigrationError(f"{target.name} is a replica; name its primary")
+
+
 def check_pause(target: Server, report: Report) -> None:
     """Raise MigrationError if CLIENT PAUSE would outlast the retries of a write."""
     if target.is_kvnode and target.info.get("paused_timeout_milliseconds"):

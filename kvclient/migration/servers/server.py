@@ -282,18 +282,22 @@ class Server:
             self.check(replies)
             if not (commands := plan(replies[len(watch) :])):
                 return []
-            # Safety: if a pipelined MULTI failed, the commands after it would run one by one.
-            if isinstance(reply := self.exchange(db, [_MULTI])[0], ErrorReply):
-                raise MigrationError(f"{self.name} does not allow transactions, which the copy needs ({reply})")
-            *queued, results = self.exchange(db, [*commands, _EXEC])
-            if isinstance(results, ErrorReply):
-                self.close()  # A denied EXEC may leave the transaction open.
-                self.check([*queued, results])
-            if results is None:
+            if (results := self.commit(db, commands)) is None:
                 raise Interrupted("another client keeps changing the keys")
-            return list(results)
+            return results
 
         return self.retry(attempt)
+
+    def commit(self, db: int, commands: Sequence[bytes]) -> list[Any] | None:
+        """Send a transaction once. Return None if a watched key has changed. Raises Rejected, or as `exchange` does."""
+        # Safety: if a pipelined MULTI failed, the commands after it would run one by one.
+        if isinstance(reply := self.exchange(db, [_MULTI])[0], ErrorReply):
+            raise MigrationError(f"{self.name} does not allow transactions, which the copy needs ({reply})")
+        *queued, results = self.exchange(db, [*commands, _EXEC])
+        if isinstance(results, ErrorReply):
+            self.close()  # A denied EXEC may leave the transaction open.
+            self.check([*queued, results])
+        return None if results is None else list(results)
 
     def check(self, replies: Sequence[Any]) -> None:
         """Raise Rejected if one of the replies is an error."""

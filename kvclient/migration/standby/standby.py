@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from kvclient.migration.pieces import STANDBY_MARKER, STEP_SUFFIX, MigrationError
-from kvclient.migration.servers.checks import SKEW_MS_MAX
+from kvclient.migration.servers.checks import SKEW_MS_MAX, refuse_replica
 from kvclient.migration.servers.server import Interrupted, Server, fields
 from kvclient.migration.standby.steps import Rows, Steps
 from kvclient.replies import ErrorReply
@@ -110,8 +110,7 @@ def check_kind(server: Server) -> None:
     """Raise MigrationError unless the server can be a standby."""
     if server.is_kvnode:
         raise MigrationError(f"{server.name} is kvnode, but a standby must be Redis or Valkey; check the URL")
-    if server.info.get("role") == "slave":
-        raise MigrationError(f"{server.name} is a replica; name its primary")
+    refuse_replica(server)
 
 
 def read_marker(server: Server) -> Marker | None:
@@ -137,7 +136,7 @@ def read_marker(server: Server) -> Marker | None:
 
 
 class Standby:
-    """One connection of an exporter to its standby. All methods raise Interrupted or MigrationError.
+    """One connection of an exporter to its standby. All methods raise Interrupted, Rejected or MigrationError.
 
     After Interrupted, the outcome is unknown, and only the marker can tell. `state` is what the marker holds."""
 
@@ -172,26 +171,21 @@ class Standby:
     def _transact(self, steps: Steps, state: State) -> list[Any]:
         """Safety: a transaction continues after a refusal. The checks therefore run just before it, too."""
         server = self.server
-        self.apply(Steps(), self.state or state)
         assert self.state is not None
+        self.apply(Steps(), self.state)
         _, found = server.exchange(0, [pack((b"WATCH", STANDBY_MARKER)), pack((b"HGET", STANDBY_MARKER, b"state"))])
         if found != self.state.encode():
             raise Moved("the marker has changed")
-        if isinstance(reply := server.exchange(0, [pack((b"MULTI",))])[0], ErrorReply):
-            raise MigrationError(f"{server.name} does not allow transactions, which the copy needs ({reply})")
         state = replace(state, step=secrets.randbits(53))
         commands = [self._command(self.state, state, steps, 0)]
         for number, native in enumerate(steps.natives, 1):
             commands += map(pack, [(b"SELECT", native.db), native.command, (b"SELECT", 0)])
             commands.append(self._command(state, state, steps, number))
-        *queued, results = server.exchange(0, [*commands, pack((b"EXEC",))])
-        if results is None:
+        if (results := server.commit(0, commands)) is None:
             raise Moved("the marker has changed")
-        if isinstance(results, ErrorReply):
-            raise MigrationError(server.refusal(next(r for r in (*queued, results) if isinstance(r, ErrorReply))))
         for reply in results[::4]:
             self._check(reply, state)
-        return list(results[2::4])
+        return results[2::4]
 
     def _command(self, expected: State | None, state: State, steps: Steps, number: int) -> bytes:
         rows: Rows = steps.rows[number]

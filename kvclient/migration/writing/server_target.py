@@ -36,7 +36,7 @@ from kvclient.migration.pieces import (
 from kvclient.migration.reading.field_expiry import why_no_field_expiry
 from kvclient.migration.reading.paging import Vanished
 from kvclient.migration.reading.server_source import ServerSource, for_each
-from kvclient.migration.servers.checks import check_eviction, check_pause, count_expired
+from kvclient.migration.servers.checks import check_eviction, check_pause, count_expired, refuse_replica
 from kvclient.migration.servers.libraries import load_libraries
 from kvclient.migration.servers.receipts import without_denied_receipts
 from kvclient.migration.servers.server import PAUSE_S, NoDatabase, Rejected, Server, fields
@@ -64,8 +64,8 @@ class ServerTarget:
                 self._await_cluster_version()
             if isinstance(limits := server.ask(0, b"CONFIG", b"GET", b"value_bytes_max"), list) and limits:
                 self._value_bytes_max = int(fields(limits)[b"value_bytes_max"])
-        elif server.info.get("role") == "slave":
-            raise MigrationError(f"{server.name} is a replica; name its primary")
+        else:
+            refuse_replica(server)
         if server.info or not server.is_kvnode:  # A cluster evicts only what its operator has declared.
             check_eviction(server, report)
 
