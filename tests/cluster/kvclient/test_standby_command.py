@@ -1,5 +1,6 @@
 """`kvclient export --follow` and `--finish` as an operator or a script uses them."""
 
+import shutil
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
@@ -12,6 +13,7 @@ from tests.support.cluster.harness import HOST, eventually, free_ports
 from tests.support.cluster.migration import FAR_MS, kvclient, nodes, raw, redis_server
 from tests.support.cluster.standby import await_event, cluster_contents, confirm, contents, ending, exporting
 from tests.support.redis_server import require_redis
+from tests.support.releases import release_environment
 
 
 @pytest.fixture
@@ -90,6 +92,52 @@ def test_one_address_is_enough_to_outlive_its_node(cluster, server):
         confirm(process)
         code, _, errors = ending(process)
     assert (code, server.client().execute_command("GET", "later")) == (0, b"v"), errors
+
+
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.6.0"])
+def test_a_cluster_of_an_earlier_release_can_have_a_standby(make_cluster, server, release):
+    cluster = make_cluster("A")
+    cluster.environments["A"] = release_environment(release)
+    started(cluster).client("A").set("before", "v", pxat=FAR_MS)
+    with exporting(cluster, server.url) as process:
+        await_event(process, phase="following")
+        cluster.client("A").rpush("jobs", "a", "b")
+        confirm(process)
+        code, _, errors = ending(process)
+    assert (code, contents(server.client)) == (0, cluster_contents(cluster)), errors
+
+
+def test_the_export_outlasts_a_pause_of_all_commands_and_can_end_in_a_pause_of_writes(single, server):
+    do = raw(*single.address("A")).execute_command
+    with exporting(single, server.url, "--timeout", "1") as process:
+        await_event(process, phase="following")
+        do("CLIENT", "PAUSE", 3000, "ALL")
+        do("SET", "after", "v")
+        seq = single.info("A")["commit_seq"]
+        eventually(lambda: await_event(process, phase="following")["seq"] >= seq, "the export continues")
+        do("CLIENT", "PAUSE", 600_000, "WRITE")
+        confirm(process)
+        code, _, errors = ending(process)
+    assert (code, server.client().execute_command("GET", "after")) == (0, b"v"), errors
+
+
+def test_a_node_with_outdated_files_does_not_set_the_standby_back(cluster, server, tmp_path):
+    stale = cluster.followers()[0]
+    cluster.stop(stale)
+    shutil.copytree(cluster.data(stale), tmp_path / "outdated")
+    cluster.start(stale)
+    with exporting(cluster, server.url, through=[stale]) as process:
+        await_event(process, phase="following")
+        cluster.client(cluster.wait_for_leader()).rpush("jobs", "a")
+        eventually(lambda: server.client().execute_command("LLEN", "jobs"), "the standby has the job")
+        cluster.kill(stale)
+    cluster.wipe(stale)
+    shutil.copytree(tmp_path / "outdated", cluster.data(stale), dirs_exist_ok=True)
+    cluster.start(stale)
+    with exporting(cluster, server.url, through=[stale]) as process:
+        confirm(process)
+        code, _, errors = ending(process)
+    assert (code, "copied again" in errors, contents(server.client)) == (0, False, cluster_contents(cluster)), errors
 
 
 def test_a_second_exporter_and_other_copies_are_refused(single, server, tmp_path):
