@@ -53,7 +53,7 @@ COMPILED = {
     "requests session sessions",
     "kvnode/node/stats": "command_stats error_stats",
     "kvnode/node/tracking": "changes inbox probes stamps tables tracker tracking",
-    "kvnode/raft": "candidate core follower index leader messages progress read_index rounds state",
+    "kvnode/raft": "candidate core follower index leader lease messages progress promise read_index rounds state",
     "kvnode/runtime": "client_output connections loop",
     "kvnode/runtime/disk": "disk log_writer",
     "kvnode/runtime/http": "stream",

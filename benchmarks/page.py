@@ -32,13 +32,13 @@ Block = Callable[[Parts], Iterator[str]]
 SYSTEMS = {"kvnode": "kvnode", "redis": "Redis", "etcd": "etcd", "pysyncobj": "PySyncObj"}
 LATENCY_CLIENTS = (1, 50, 200)
 
+READ_WORKLOADS = {"GET": "get", "GET, pipelines of 16": "get 16", "GET, one client": "get/1"}
 VALKEY_WORKLOADS = {
     "SET": "set/50",
     "SET, pipelines of 16": "set 16",
     "SET, 200 clients": "set/200",
     "SET, one client": "set/1",
-    "GET": "get",
-    "GET, pipelines of 16": "get 16",
+    **READ_WORKLOADS,
     "HSET": "hset",
     "Rate limiter in Lua": "rate limiter",
 }
@@ -68,6 +68,8 @@ DELAYED_WORKLOADS = {
     "SET, one client": "set/1",
     "SET, 50 clients": "set/50",
     "GET, 50 clients": "get",
+    "GET, 50 clients, with `lease_reads`": "get with leases",
+    "GET, one client, with `lease_reads`": "get/1 with leases",
     "Ten pipelined transactions": "transactions",
     "Ten pipelined pairs of PING and SET": "pings",
     "25 tasks with transactions on one connection": "tasks",
@@ -590,6 +592,7 @@ BLOCKS: dict[str, Block] = {
     "environment": environment,
     "durability": durability,
     "valkey": partial(beside_valkey, {"valkey": VALKEY_WORKLOADS, "collections": COLLECTION_WORKLOADS}),
+    "leases": partial(beside_valkey, {"leases": READ_WORKLOADS}),
     "queues": partial(beside_valkey, {"queues": QUEUE_WORKLOADS}),
     "delays": delays,
     "delayed_catch_up": delayed_catch_up,

@@ -21,6 +21,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from typing import IO, Any
@@ -190,6 +191,11 @@ def refuse_overlapping_listener(address: str, port: int) -> None:
 
 _CLOCK_THREAD_CPUTIME_ID = 3
 _SIGEV_THREAD_ID = 4
+
+
+if sys.platform in ("linux", "darwin"):
+    boot_clock_s = partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+    """A monotonic clock that goes on while the machine is suspended. On macOS, CLOCK_MONOTONIC does."""
 
 
 def memory_bytes() -> tuple[int, int]:

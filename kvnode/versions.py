@@ -63,6 +63,7 @@ WORKER_MARGIN: Final = 5
 
 CACHE_POLICIES: Final = 6
 DELETION_CAUSES: Final = 6
+LEASES: Final = 6
 OTHER_QUEUES: Final = 6
 WORKER_USER: Final = 6
 

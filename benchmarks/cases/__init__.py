@@ -37,6 +37,7 @@ from benchmarks.cases import (
 
 CASES: dict[str, Callable[[Bench], Measured]] = {
     "valkey": throughput.measure_valkey,
+    "leases": throughput.measure_leases,
     "throughput": throughput.measure,
     "commands": throughput.measure_others,
     "collections": throughput.measure_collections,
@@ -69,5 +70,5 @@ CASES: dict[str, Callable[[Bench], Measured]] = {
 }
 
 DEFAULT_ROUNDS = 3
-ROUNDS = {"valkey": 5, "import": 1, "follow": 1, "one_key": 1, "all_keys": 1}
+ROUNDS = {"valkey": 5, "leases": 5, "import": 1, "follow": 1, "one_key": 1, "all_keys": 1}
 """The README cites `valkey`. A round of the others takes minutes."""

@@ -1,7 +1,7 @@
 """Measures latency and catch-up with a round trip R between the servers and an fsync that takes F.
 
-A write cannot take less than R + F, or a linearizable read less than R. `multiple` is the median latency divided by
-that limit, for which R and F are measured before each workload. kvnode makes no checkpoints.
+A write cannot take less than R + F, or a linearizable read less than R unless a lease confirms it. `multiple` is the
+median latency divided by that limit, for which R and F are measured before each workload. kvnode makes no checkpoints.
 
 A transaction has five SETs. Valkey gets one WAIT per pipeline, or per transaction of a task. Its replicas accept no
 writes, and its reads are not linearizable. etcd has no ordered pipelines, so it gets the requests of a connection as
@@ -39,12 +39,15 @@ class Work:
     etcd: str = ""
     places: Sequence[str] = ("leader", "follower")
     share: float = 0.5
+    has_leases: bool = False
 
 
 NEAR = (
     Work("set/1", Load("set", 1), "set-wait", "put"),
     Work("set/50", Load("set", 50), "set-wait", "put"),
     Work("get", Load("get", 50), etcd="range"),
+    Work("get with leases", Load("get", 50), has_leases=True),
+    Work("get/1 with leases", Load("get", 1), has_leases=True),
     Work("transactions", Load("exec", 1, pipeline=10), "exec-wait", "txn"),
     Work("pings", Load("ping-set", 1, pipeline=10), "ping-set-wait"),
     Work("tasks", Load("exec", 1, tasks=25), "exec-wait", "txn"),
@@ -70,6 +73,7 @@ def compare(bench: Bench, delays: Delays, works: Sequence[Work]) -> Measured:
         for system in systems:
             system.run(Load(system.write, clients=50, pipeline=16, count=KEYS))
         for work in works:
+            kvnode.use_leases(work.has_leases)
             round_trip, fsync = delays.measure_round_trip_ms(), delays.measure_fsync_ms(bench.home)
             yield Sample(work.name, "delays", 0, {"round_trip_ms": round_trip, "fsync_ms": fsync})
             limit_ms = round_trip if work.load.command == "get" else round_trip + fsync

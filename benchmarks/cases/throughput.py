@@ -85,13 +85,17 @@ OTHER_COMMANDS = (
     Work("exec of 5 SET", REDIS, command="exec"),
     Work("lock taken or released", REDIS, command="lock"),
 )
+VALKEY_READS = (
+    Work("get", VALKEY, command="get"),
+    Work("get 16", VALKEY, pipeline=16, command="get"),
+    Work("get/1", VALKEY, clients=1, command="get"),
+)
 VALKEY_STRINGS = (
     Work("set/50", VALKEY),
     Work("set 16", VALKEY, pipeline=16),
     Work("set/200", VALKEY, clients=200),
     Work("set/1", VALKEY, clients=1),
-    Work("get", VALKEY, command="get"),
-    Work("get 16", VALKEY, pipeline=16, command="get"),
+    *VALKEY_READS,
 )
 VALKEY_OTHERS = (Work("hset", VALKEY, command="hset"), Work("rate limiter", VALKEY, command="limit"))
 COLLECTIONS = tuple(Work(command, VALKEY, command=command) for command in ("push-pop", "sadd", "xadd", "zadd"))
@@ -114,6 +118,12 @@ def measure_valkey(bench: Bench) -> Measured:
         yield from compare(bench, VALKEY_OTHERS, [bench.kvnode("kvnode-2"), bench.valkey("valkey-2")])
 
 
+def measure_leases(bench: Bench) -> Measured:
+    """Compare reads under `lease_reads` with Valkey's."""
+    if "valkey" in bench.peers:
+        yield from compare(bench, VALKEY_READS, [bench.kvnode(), bench.valkey()], has_leases=True)
+
+
 def measure_collections(bench: Bench) -> Measured:
     """Compare writes to lists, sets, streams and sorted sets with Valkey. The lists are filled first."""
     valkey = bench.valkey()
@@ -130,10 +140,14 @@ def measure_collections(bench: Bench) -> Measured:
         yield kvnode.prove()
 
 
-def compare(bench: Bench, works: Sequence[Work], made: Sequence[Servers | None]) -> Measured:
+def compare(bench: Bench, works: Sequence[Work], made: Sequence[Servers | None], has_leases: bool = False) -> Measured:
     """In each round, run every workload on each system back to back."""
     with ExitStack() as stack:
         systems = {item.label: stack.enter_context(item) for item in made if item is not None}
+        kvnode = systems["kvnode"]
+        assert isinstance(kvnode, Kvnode)
+        if has_leases:
+            kvnode.use_leases(True)
         if "redis" in systems:
             systems[ALONE] = systems["redis"]
         for number in range(bench.rounds):
@@ -143,11 +157,9 @@ def compare(bench: Bench, works: Sequence[Work], made: Sequence[Servers | None])
                     for source in SCRIPTS.values():
                         ask(systems[label].ports[systems[label].leader()], "SCRIPT LOAD", source)
             if number == 0:
-                systems["kvnode"].rest()  # It indexes new keys while it is idle, which would slow the other systems.
+                kvnode.rest()  # It indexes new keys while it is idle, which would slow the other systems.
             for work in works:
                 yield from one_round(bench, work, systems, number)
-        kvnode = systems["kvnode"]
-        assert isinstance(kvnode, Kvnode)
         yield kvnode.prove()
 
 

@@ -87,6 +87,12 @@ class Kvnode(Servers):
         except KVError:
             return {}
 
+    def use_leases(self, is_on: bool) -> None:
+        """Turn `lease_reads` on or off, and wait until the leader's lease has followed."""
+        leader = self.leader()
+        ask(self.ports[leader], f"CONFIG CLUSTERSET lease_reads {is_on:d}")
+        self.wait_for("the lease", lambda: (self.info(leader)["lease_remaining_ms"] != "0") == is_on)
+
     def checkpoint(self) -> None:
         """Request a checkpoint and wait until every running node has written it."""
         wanted = int(self.info(self.leader())["last_seq"])

@@ -30,6 +30,7 @@ CLUSTER_SETTINGS: Final = (
     "cluster_version_max",
     "http_key_names",
     "key_bytes_max",
+    "lease_reads",
     "pattern_bytes_max",
     "report_as_master",
     "sentinel_service_name",

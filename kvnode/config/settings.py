@@ -107,6 +107,13 @@ class Config:
     heartbeat_ms: int = _setting(100, "interval between the leader's heartbeats", 5, 60_000)
     election_timeout_ms: int = _setting(500, "minimum time without a leader before an election starts", 10, 600_000)
     election_timeout_max_ms: int = _setting(1_000, "upper bound of the randomized election timeout", 11, 600_000)
+    lease_reads: int = _setting(
+        0,
+        "answer reads without a round of heartbeats; they can be stale if the members' clock rates differ by over 20%, "
+        "or if the leader's clock stops while its machine is frozen",
+        0,
+        1,
+    )
     trail_ms: int = _setting(20, WITHOUT_EFFECT, 0, 1_000)
     request_timeout_ms: int = _setting(4_000, "time after which a pending command gets an error reply", 50, 600_000)
     close_when_unavailable: int = _setting(

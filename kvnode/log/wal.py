@@ -239,7 +239,7 @@ class WriteAheadLog(StoredLog):
                 with self._guard:
                     self._generation += 1
 
-    def save_hard_state(self, term: int, vote: str | None) -> None:
+    def save_hard_state(self, term: int, vote: str | None, promise_ms: int = 0) -> None:
         """Persist the term and vote.
 
         Safety: call this before sending a message that depends on them and before appending records of that term.
@@ -250,7 +250,7 @@ class WriteAheadLog(StoredLog):
                 term > self.hard_state.term or (term == self.hard_state.term and self.hard_state.vote in (None, vote)),
                 f"cannot change {self.hard_state} to term {term}, vote {vote}",
             )
-            hard_state = HardState(term, vote)
+            hard_state = HardState(term, vote, promise_ms)
             replace_durably(self.files, self.directory / hard_states.NAME, encode_hard_state(hard_state))
             self.hard_state = hard_state
 

@@ -33,3 +33,5 @@ class NodeContext:
         self.disk = DiskHealth(turn, raft)
         self.stats = stats
         self.nonces = nonces
+        self.wants_leases = False
+        """Whether `lease_reads` is on. Each turn asks, and compiled code reads this faster than the setting."""

@@ -61,10 +61,11 @@ class TruncateLog:
 class SaveHardState:
     term: int
     vote: str | None
+    promise_ms: int = 0
 
     def perform(self, log: WriteAheadLog) -> ev.Event:
-        log.save_hard_state(self.term, self.vote)
-        return ev.HARD_STATE_SAVED(self.term, self.vote)
+        log.save_hard_state(self.term, self.vote, self.promise_ms)
+        return ev.HARD_STATE_SAVED(self.term, self.vote, self.promise_ms)
 
 
 @dataclass(frozen=True, slots=True)

@@ -64,7 +64,7 @@ DISK_HAS_SPACE: Final[Kind[()]] = Kind()
 # The log. These events and all that follow are the results of the operations in disk_ops.py.
 APPENDED: Final[Kind[int, int]] = Kind()  # last seq, term
 TRUNCATED: Final[Kind[int]] = Kind()  # after seq
-HARD_STATE_SAVED: Final[Kind[int, str | None]] = Kind()  # term, vote
+HARD_STATE_SAVED: Final[Kind[int, str | None, int]] = Kind()  # term, vote, length of the promise
 IDENTITY_SAVED: Final[Kind[()]] = Kind()
 VOTER_SAVED: Final[Kind[()]] = Kind()
 RECORDS_READ: Final[Kind[str, int, bytes]] = Kind()  # peer, token, records

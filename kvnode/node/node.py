@@ -72,6 +72,7 @@ def _recover_raft(config: Config, recovered: Recovered, applier: Applier, random
         random=random,
         now_ms=now_ms,
         changes=applier.memberships(),
+        promise_ms=recovered.hard_state.promise_ms,
     )
 
 
@@ -101,6 +102,7 @@ class Node:
         self.raft = raft = _recover_raft(config, recovered, applier, random, now_ms)
         self.applier = applier
         self._log_counters = log_counters
+        self._boot_clock = process.boot_clock
         self.context = node = NodeContext(config, turn, raft, applier, CommandStats(process.clock), Nonces(random))
         self.disk, self.deferred_applier = node.disk, node.deferred_applier
         self.read_barriers = reads = ReadBarriers(raft)
@@ -223,6 +225,9 @@ class Node:
         """Process the events in order. The caller must perform all outputs. Any exception is fatal to the node."""
         turn = self.current_turn
         turn.begin(now_ms, wall_ms)
+        # Safety: The lease's clock is read after the events have arrived, and before this turn's messages are sent.
+        has_leases = self.context.wants_leases and self.applier.keyspace.version >= versions.LEASES
+        self.raft.lease_clock_ms = self._boot_clock() * 1000 if has_leases else inf
         self.applier.budget = applying.ENTRIES_PER_TURN
         self.clients.intake.short_left = intake.WORK_PER_TURN
         if not self.restart.is_over:

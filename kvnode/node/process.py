@@ -24,6 +24,7 @@ class Process:
     baseline: Baseline
     clock: Callable[[], float]  # this thread's CPU time in seconds, for statistics and scripts
     stopwatch: Callable[[], float]  # real time in seconds, which is cheaper to read and decides when long work yields
+    boot_clock: Callable[[], float]  # monotonic seconds that include the time in which the machine is suspended
     get_unsent: Callable[[], Unsent]
     on_report: Callable[[str, StatusReport], None]  # receives a peer's answer to a status query
 

@@ -43,7 +43,7 @@ class Storage:
                 self._applier.truncate_suffix(op.after_seq)
                 disk.append(disk_ops.TruncateLog(op.after_seq))
             elif isinstance(op, SaveHardState):
-                disk.append(disk_ops.SaveHardState(op.term, op.vote))
+                disk.append(disk_ops.SaveHardState(op.term, op.vote, op.promise_ms))
         self._disk.given()
 
     def on_appended(self, seq: int, term: int) -> None:

@@ -8,8 +8,8 @@ leader's reads. The caller delivers messages with `step`, time with `tick`, and 
 A seq is a log index. A record is a batch of entries that is written and replicated as a unit, so every log position
 tracked here is the end of a record. A turn is one iteration of the node's event loop.
 
-Section numbers in this package refer to Ongaro's dissertation. There are no leader leases, which would
-make safety depend on clocks.
+Section numbers in this package refer to Ongaro's dissertation. Only reads under a lease, which is optional,
+depend on clocks (lease.py).
 """
 
 from kvnode.raft.core import Raft, Role

@@ -5,8 +5,8 @@
     propose(record)                append a record (leader only)
     read()                         get a ticket for linearizable reads
     durable(seq, term)             report that the log is durable through seq
-    hard_state_saved(term, vote)   report that the hard state is durable
-    truncation_done()                     report that the oldest pending truncation is durable
+    hard_state_saved(term, …)      report that the hard state is durable
+    truncation_done()              report that the oldest pending truncation is durable
     link_up(), link_down()         report that a peer has connected or disconnected
     flush()                        end the turn and queue the messages that are due
     take_output()                  collect the work to perform
@@ -127,9 +127,10 @@ class Raft(State):
         """Record that the oldest pending truncation is durable."""
         self._pending_truncations.popleft()
 
-    def hard_state_saved(self, term: int, vote: str | None) -> None:
+    def hard_state_saved(self, term: int, vote: str | None, promise_ms: int = 0) -> None:
         if (term, vote) != (self.term, self.vote):
             return  # a newer hard state is still being written
+        self.promise.on_saved(promise_ms)
         self.hard_state_is_durable = True
         self.output.messages += self._held
         self._held.clear()
@@ -261,7 +262,8 @@ class Raft(State):
         return (last_term, last_seq) >= (self.index.last_term, self.index.last_seq)
 
     def _on_pre_vote_request(self, sender: str, request: m.PreVoteRequest) -> None:
-        would_vote = self.may_vote and request.term > self.term and not self._role.has_live_leader()
+        is_bound = self._role.has_live_leader() or self.has_promised
+        would_vote = self.may_vote and request.term > self.term and not is_bound
         granted = would_vote and self._is_up_to_date(request.last_seq, request.last_term)
         if granted:
             if not self.is_plausible_term(sender, request.term):
@@ -270,7 +272,8 @@ class Raft(State):
         self.emit(sender, m.PreVoteReply(request.term if granted else self.term, granted))
 
     def _on_vote_request(self, sender: str, request: m.VoteRequest) -> None:
-        if not self.may_vote or (self._role.has_live_leader() and not request.transfer and request.term > self.term):
+        is_bound = (self._role.has_live_leader() and request.term > self.term) or self.has_promised
+        if not self.may_vote or (is_bound and not request.transfer):
             # A non-voter ignores vote requests. While the leader is alive, a voter ignores higher-term requests unless
             # they come from a leadership transfer, so that one node cannot disrupt a healthy cluster.
             return

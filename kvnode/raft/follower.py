@@ -63,6 +63,8 @@ class Follower:
                 self._on_conflict_hint(sender, message)
         elif isinstance(message, m.ReadIndexReply):
             self._on_read_index_reply(message)
+        elif isinstance(message, m.PromiseRequest) and sender == self.leader:
+            self._on_promise_request(sender, message)
         elif isinstance(message, m.TimeoutNow) and sender == self.leader:
             return Campaign(transfer=True, real=True) if self.raft.counts(self.raft.id, self.raft.may_vote) else None
         return None
@@ -285,6 +287,14 @@ class Follower:
         self._asked_ms = self.raft.now_ms
         self.raft.emit(leader, m.ReadIndexRequest(self.raft.term, self._rounds.sent))
 
+    def _on_promise_request(self, leader: str, request: m.PromiseRequest) -> None:
+        """The promise lasts as long as this node would wait for the leader anyway, so a failover takes no longer."""
+        raft = self.raft
+        length_ms = int(raft.options.election_timeout_ms)
+        raft.save_promise_length(length_ms)
+        if raft.may_vote and raft.promise.give(length_ms, raft.now_ms):
+            raft.emit(leader, m.PromiseReply(raft.term, request.asked_ms, length_ms))
+
     # Time, links, votes
 
     def has_live_leader(self) -> bool:
@@ -300,7 +310,7 @@ class Follower:
             return None
         if not raft.may_campaign:
             return Follow()
-        if not raft.hard_state_is_durable:
+        if not raft.hard_state_is_durable or raft.has_promised:
             self._deadline_ms = raft.election_deadline_ms()
             return None
         if raft.is_disk_stalled and self._held_back < HOLD_BACKS_MAX:

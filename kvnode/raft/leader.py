@@ -17,6 +17,7 @@ from kvnode import log_events
 from kvnode.invariant import invariant
 from kvnode.membership import Membership
 from kvnode.raft import messages as m
+from kvnode.raft.lease import Lease
 from kvnode.raft.progress import Progress
 from kvnode.raft.read_index import ReadIndex
 from kvnode.raft.state import Follow, State
@@ -42,7 +43,8 @@ class Leader:
         self._elected_ms = self._heartbeat_due_ms = raft.now_ms
         self._quorum_due_ms = raft.now_ms + raft.options.election_timeout_max_ms
         self._commit_notice_due_ms = inf
-        self.read_index = ReadIndex(raft, self.progress, self.noop_seq)
+        self.lease = Lease(raft)
+        self.read_index = ReadIndex(raft, self.progress, self.noop_seq, self.lease)
         self._rounds = self.read_index.rounds
         self._transfer_to: str | None = None
         self._transfer_sent = self._transfer_needs_disk_space = self._transfer_is_requested = False
@@ -86,6 +88,9 @@ class Leader:
             self._on_position(progress, message)
         elif isinstance(message, m.ReadIndexRequest):
             self.read_index.on_request(sender, message.read_id)
+        elif isinstance(message, m.PromiseReply):
+            if progress.voting:
+                self.lease.on_promise(sender, message)
         elif isinstance(message, m.Damaged):
             progress.streaming = False
             self.raft.output.suspect_after.append(message.after_seq)
@@ -102,9 +107,10 @@ class Leader:
         if progress.may_vote == may_vote:
             return
         if not may_vote:
-            # The follower may have lost its disk, so its earlier acknowledgments no longer count.
+            # The follower may have lost its disk, so its earlier acknowledgments and promises no longer count.
             progress.match_seq = 0
             progress.streaming = False
+            self.lease.end()
         progress.may_vote, progress.voting = may_vote, self.raft.counts(progress.peer, may_vote)
         if progress.voting:
             self._maybe_commit()
@@ -253,6 +259,7 @@ class Leader:
         for peer in raft.peers:
             progress = self.progress.setdefault(peer, Progress(peer, raft))
             progress.voting = raft.counts(peer, progress.may_vote)
+        self.lease.end()
         self._maybe_commit()
         self.read_index.maybe_confirm()
 
@@ -342,6 +349,7 @@ class Leader:
             self._transfer_to = None
         elif not self._transfer_sent and successor.match_seq == raft.index.last_seq:
             self._transfer_sent = True
+            self.lease.give_up()
             raft.let_campaign(successor.peer, raft.term + 1)
             raft.emit(self._transfer_to, m.TimeoutNow(raft.term))
 
@@ -384,6 +392,8 @@ class Leader:
                 self._heartbeat(progress)
             elif behind:
                 untold = True
+            if beat and progress.voting:
+                self.lease.ask(progress.peer)
         if not untold:
             self._commit_notice_due_ms = inf
         elif self._commit_notice_due_ms == inf:

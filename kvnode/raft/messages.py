@@ -219,6 +219,24 @@ class TimeoutNow:
     term: int
 
 
+@dataclass(frozen=True, slots=True)
+class PromiseRequest:
+    """Asks for a promise toward the sender's lease. It was sent no earlier than `asked_ms` on the sender's clock."""
+
+    term: int
+    asked_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class PromiseReply:
+    """Promises that the sender votes for no candidate, including itself, until `length_ms` after it received the
+    request. A leadership transfer is the only exception."""
+
+    term: int
+    asked_ms: int
+    length_ms: int
+
+
 Message = (
     HigherTerm
     | PreVoteRequest
@@ -235,4 +253,6 @@ Message = (
     | ReadIndexRequest
     | ReadIndexReply
     | TimeoutNow
+    | PromiseRequest
+    | PromiseReply
 )

@@ -7,7 +7,7 @@ The followers that a round did not need are *spare*. They get a heartbeat for a 
 each regular heartbeat, one round goes to all followers, so the fastest ones are chosen again.
 
 Safety: A read waits until a quorum, including this node, has answered a round that was sent after the read arrived.
-Otherwise a deposed leader could serve stale data.
+Otherwise a deposed leader could serve stale data. Only a lease can replace the round (lease.py).
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from math import inf
 from typing import Final
 
 from kvnode.raft import messages as m
+from kvnode.raft.lease import Lease
 from kvnode.raft.progress import Progress
 from kvnode.raft.rounds import Rounds
 from kvnode.raft.state import State
@@ -29,11 +30,12 @@ class ReadIndex:
 
     At `late_ms`, the latest round goes to the followers that have not been asked for it."""
 
-    def __init__(self, raft: State, progress: dict[str, Progress], noop_seq: int) -> None:
+    def __init__(self, raft: State, progress: dict[str, Progress], noop_seq: int, lease: Lease) -> None:
         """`noop_seq` is the seq of the first entry in this leader's term."""
         self.raft = raft
         self._progress = progress
         self._noop_seq = noop_seq
+        self._lease = lease
         raft.next_ticket()  # Messages carry this number until the first round.
         self.rounds = Rounds(raft)
         self.late_ms = inf
@@ -67,7 +69,7 @@ class ReadIndex:
 
     def _handle_request(self, peer: str, read_id: int) -> None:
         raft = self.raft
-        if raft.quorum <= 2 and self._progress[peer].voting:
+        if (raft.quorum <= 2 and self._progress[peer].voting) or self._lease.confirms_read():
             # Safety: The follower knew of no newer term when it sent the request, and the two nodes form a quorum. No
             # other leader can have committed anything before the request, so no round is needed. This does not hold for
             # a non-voter, which may have forgotten a newer term.

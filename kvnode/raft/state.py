@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
+from math import inf
 from random import Random
 from typing import Final
 
@@ -17,6 +18,7 @@ from kvnode.invariant import invariant
 from kvnode.membership import Membership
 from kvnode.raft import messages as m
 from kvnode.raft.index import LogIndex
+from kvnode.raft.promise import Promise
 from kvnode.record_head import RecordHead
 
 TERMS_AHEAD_MAX: Final = 2**33
@@ -41,10 +43,11 @@ class Options:
 
 @dataclass(frozen=True, slots=True)
 class SaveHardState:
-    """Tells the node to make the term and vote durable and then call `hard_state_saved`."""
+    """Tells the node to make the hard state durable and then call `hard_state_saved`."""
 
     term: int
     vote: str | None
+    promise_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,6 +151,7 @@ class State:
         random: Random,
         now_ms: float,
         changes: Sequence[Membership] = (),
+        promise_ms: int = 0,
     ) -> None:
         invariant(term >= index.last_term, f"saved term {term} is older than the log's last term {index.last_term}")
         invariant(commit_seq <= index.last_seq, f"commit index {commit_seq} is beyond the last seq {index.last_seq}")
@@ -163,12 +167,17 @@ class State:
         self.index = index
         self.term = term
         self.vote = vote
+        self.promise = Promise(promise_ms, now_ms)
         self.commit_seq = commit_seq
         self.durable_seq = index.last_seq
         self.may_vote = may_vote
         self.options = options
         self.random = random
         self.now_ms = now_ms
+        self.lease_clock_ms = inf
+        """Set by the node in each turn, to a clock that counts suspended time. It is infinity while leases are off."""
+        self.lease_confirmations = 0
+        """How often a lease has replaced a read round."""
         self.elections_started = 0
         """The terms in which this node has been a candidate. Pre-votes do not count."""
         self.read_rounds_overlapped = 0
@@ -280,9 +289,21 @@ class State:
             return
         if term > self.term:
             self._held.clear()
+            self.promise.on_new_term(self.now_ms)
         self.term, self.vote = term, vote
         self.hard_state_is_durable = False
-        self.output.disk.append(SaveHardState(term, vote))
+        self.output.disk.append(SaveHardState(term, vote, self.promise.length_ms))
+
+    @property
+    def has_promised(self) -> bool:
+        """Whether a leader's lease may rest on this node, which must then neither vote nor campaign."""
+        return self.now_ms < self.promise.until_ms
+
+    def save_promise_length(self, length_ms: int) -> None:
+        """Messages are not held meanwhile, because the node makes no such promise until the length is durable."""
+        if length_ms > self.promise.length_ms:
+            self.promise.length_ms = length_ms
+            self.output.disk.append(SaveHardState(self.term, self.vote, length_ms))
 
     def append(self, record: RecordHead) -> None:
         self.index.append(record)

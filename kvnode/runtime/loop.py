@@ -14,7 +14,7 @@ from collections import deque
 from math import ceil, inf
 from typing import Any, Final
 
-from kvnode import log_events
+from kvnode import log_events, portability
 from kvnode.access.state import Access
 from kvnode.config.config import Config
 from kvnode.log.repair.damaged import DamagedLog
@@ -67,6 +67,7 @@ class Runtime:
             BASELINE,
             clock=time.thread_time,
             stopwatch=time.perf_counter,
+            boot_clock=portability.boot_clock_s,
             get_unsent=self.hub.unsent,
             on_report=self.cluster_status.on_report,
             resend=self.resend,

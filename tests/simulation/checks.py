@@ -47,6 +47,7 @@ Other modules check the remaining invariants:
     S40  Only the keys that the log declares as cache are evicted (eviction.py).
     S41  USAGE reports the keys and the depths of queues that the log gives (usage.py).
     S42  EMPTY and RENAMED are true, and are logged only from cluster version 6 on (deletion_checks.py).
+    S43  No member leads a later term while a lease lasts (lease_checks.py).
 """
 
 from __future__ import annotations
@@ -64,6 +65,7 @@ from kvnode.raft import messages as m
 from kvnode.raft.candidate import Candidate
 from kvnode.store.evaluation import Evaluation
 from tests.simulation.host import Host
+from tests.simulation.lease_checks import LeaseChecks
 from tests.simulation.member_checks import MemberChecks, Members
 from tests.simulation.network import Network
 from tests.simulation.world import Violation, World
@@ -94,6 +96,7 @@ class Checks:
         self._stalled_since_ms = 0.0
         self._votes: dict[tuple[str, int], str] = {}
         self._overlapped: dict[tuple[str, int], int] = {}  # (host, life) -> the read rounds counted so far
+        self._lease_checks = LeaseChecks(world, network)
         self._seen: dict[str, tuple[int, int, int, int]] = {}  # host -> (life, commit, applied, term)
         self._digests: dict[int, int] = {}  # applied seq -> key space digest of the first node to reach it
         # host -> the last life in which it had committed records that the leader lacked
@@ -147,6 +150,10 @@ class Checks:
             index, seq = node.raft.index, message.match_seq
             is_durable = seq <= log.last_seq and (seq < index.base_seq or index.ends_at(seq))
             self._require(is_durable, host, f"what is acknowledged is durable: {message}, {log!r}")
+        elif isinstance(message, m.PromiseReply):
+            self._require(log.hard_state.promise_ms >= message.length_ms, host, "a promise is durable first")
+        elif isinstance(message, m.PromiseRequest):
+            self._require(node.applier.keyspace.version >= versions.LEASES, host, f"S43 {message} is sent too early")
         elif isinstance(message, m.VoteRequest | m.Heartbeat | m.Append):
             self._require(
                 log.hard_state.term >= message.term, host, f"a term is durable before it is claimed: {message}"
@@ -222,6 +229,7 @@ class Checks:
                 self._check_election(host, raft.term)
             leader = host.id if self.world.rolled_back_at is not None else self._leaders.setdefault(raft.term, host.id)
             self._require(leader == host.id, host, f"S1 leads term {raft.term}, and so does {leader}")
+            self._lease_checks.on_leader_turn(host)
             self._check_rivals(host)
             self._check_progress(host, node)
 

@@ -63,6 +63,9 @@ class Host(Machine):
         clock = world.random(f"clock {self.id}")
         self._clock_rate = 1 + clock.uniform(-1, 1) * world.options.clock_drift
         self._clock_offset_ms = clock.choice((0.0, 1e3, 1e9))
+        slowest_rate = (1 - world.options.lease_clock_error) * (1 + world.options.clock_drift)
+        self._boot_rate = clock.choice((self._clock_rate, slowest_rate))
+        self._timeouts = world.random(f"timeouts {self.id}")
         self.wall_clock_drifts = False
         self.version_max = world.options.first_version
         self.is_paused = False
@@ -119,6 +122,10 @@ class Host(Machine):
     def now_ms(self) -> float:
         """The time on this machine's monotonic clock."""
         return self.world.now_ms * self._clock_rate + self._clock_offset_ms
+
+    @property
+    def boot_ms(self) -> float:
+        return self.world.now_ms * self._boot_rate
 
     @property
     def wall_ms(self) -> float:
@@ -197,7 +204,7 @@ class Host(Machine):
             uncommitted_bytes_max=options.uncommitted_bytes_max,
             catch_up_window_bytes=options.window_bytes,
             heartbeat_ms=options.heartbeat_ms,
-            election_timeout_ms=options.election_ms,
+            election_timeout_ms=int(options.election_ms * self._timeouts.choice(options.election_factors)),
             election_timeout_max_ms=2 * options.election_ms,
             scrub_pause_ms=options.scrub_pause_ms,
             checkpoint_min_bytes=options.checkpoint_min_bytes,
@@ -205,6 +212,7 @@ class Host(Machine):
             tracking_table_max_keys=options.tracking_table_max_keys,
             close_when_unavailable=options.close_when_unavailable,
             cluster_protocol=options.cluster_protocol,
+            lease_reads=options.leases,
             script_time_max_ms=800,  # Some clients send endless scripts.
             cluster_version_max=self.version_max,
         )

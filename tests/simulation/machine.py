@@ -153,6 +153,7 @@ class Machine:
                 Baseline(),
                 clock=partial(next, count(0.0, 0.001)),
                 stopwatch=self._read_stopwatch,
+                boot_clock=lambda: self.boot_ms / 1000,
                 get_unsent=Unsent,
                 on_report=lambda peer, report: self.on_report(peer, report),
                 resend=self.resend,
@@ -168,6 +169,11 @@ class Machine:
     @property
     def now_ms(self) -> float:
         """The time on this machine's monotonic clock."""
+        raise NotImplementedError
+
+    @property
+    def boot_ms(self) -> float:
+        """The time on the clock of its leases, which goes on while the machine is suspended."""
         raise NotImplementedError
 
     # Inputs

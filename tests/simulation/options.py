@@ -174,6 +174,12 @@ class Options:
     is_named: bool = False
     calm_ms: float = 1500.0
     """The time under load before the first planned fault."""
+    leases: bool = False
+    """Whether the nodes start with `lease_reads`. The admin of the settings changes it in any case."""
+    lease_clock_error: float = 0.0
+    """How much slower than the fastest monotonic clock the clock of a member's leases may be."""
+    election_factors: tuple[float, ...] = (1,)
+    """Each start of a node multiplies its shortest election timeout by one of these."""
     variant: int = 0
 
     @property
@@ -267,8 +273,8 @@ def draw(
 ) -> Options:
     """By default, every fifth seed changes the members, every fourth has readers and every seventh has caches.
 
-    A mixed seed has all three by default, and adds users, jobs, pauses and stale settings. Every fourth one
-    exceeds `maxmemory` instead of having readers and caches, and half of those evict keys."""
+    A mixed seed has all three by default, and adds users, jobs, pauses, leases and stale settings. Every fourth
+    one exceeds `maxmemory` instead of having readers and caches, and half of those evict keys."""
     variant, seed = divmod(seed, VARIANT_STEP)
     if fills_memory := mixed and seed % 4 == 0 and not feed and not caches:
         feed = caches = False
@@ -284,7 +290,7 @@ def draw(
         options = _with_fields(options)
     if mixed:
         options = replace(options, users=3, changes_settings=True, archives=True, views_usage=True)
-        options = _with_stale_settings(_with_jobs(options))
+        options = _with_stale_settings(_with_jobs(_with_leases(options)))
     if fills_memory:
         options = _with_full_memory(options)
     elif options.members > 1 and seed % 19 == 14:
@@ -387,6 +393,11 @@ def _with_fields(options: Options) -> Options:
         fields_per_slice=pick((1, 2, options.fields_per_slice)),
         cluster_protocol=pick((False, False, True)),
     )
+
+
+def _with_leases(options: Options) -> Options:
+    pick = Random(f"leases {options.seed}").choice
+    return replace(options, leases=pick((False, True, True)), lease_clock_error=0.2, election_factors=(1, 1, 1.5))
 
 
 def _with_jobs(options: Options) -> Options:

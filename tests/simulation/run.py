@@ -87,6 +87,8 @@ class Simulation:
         )
         if options.suspend_every_ms != NEVER:
             kinds += [DeposedLeaderReader] * 3
+        elif options.leases and options.clients:
+            kinds.append(DeposedLeaderReader)
         self.clients: list[Client | Fuzzer] = [
             *(kind(self.world, self.hosts, number, self.checks, self.history) for number, kind in enumerate(kinds)),
             *(Fuzzer(self.world, self.hosts, number, self.checks) for number in range(options.fuzzers)),

@@ -46,6 +46,8 @@ class SettingsAdmin(SynchronousClient):
     def _act(self) -> None:
         if self._host.node.applier.keyspace.version < versions.CLUSTER_CONFIG:
             self._ask("UPGRADE" if self.random.random() < 0.1 else "PING", self._move_on)
+        elif self._host.node.applier.keyspace.version >= versions.LEASES and self.random.random() < 0.1:
+            self._ask(f"CONFIG CLUSTERSET lease_reads {self.random.choice((0, 1, 1))}", self._on_leases_switched)
         elif self.random.random() < 0.6:
             self._ask("EXISTS settings", lambda _: self._ask("CONFIG GET maxmemory", self._check))
         else:
@@ -60,6 +62,10 @@ class SettingsAdmin(SynchronousClient):
         self._unknown.pop()
         self._acknowledged = value
         self.world.count("cluster settings changed")
+        self._move_on()
+
+    def _on_leases_switched(self, reply: object) -> None:
+        self.world.count("leases turned on or off")
         self._move_on()
 
     def _check(self, reply: list[bytes]) -> None:

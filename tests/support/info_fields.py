@@ -11,7 +11,7 @@ _GAUGES = """
     disk_full disk_stalled_ms earliest_restorable_ms fsync_last_us is_leader keys loaded_scripts loaded_scripts_bytes
     loading log_bytes log_checksum maxclients maxmemory maxmemory_bytes may_vote mem_clients_normal memory_bytes
     disk_free_bytes disk_size_bytes number_of_functions number_of_libraries receipts drain_when_full
-    undeclared_workers worker_user_missing worker_writes_refused
+    lease_remaining_ms undeclared_workers worker_user_missing worker_writes_refused
     newly_restored plain_clients plain_peer_links process_id protected pubsub_channels pubsub_clients pubsub_patterns
     pubsubshard_channels rdb_bgsave_in_progress rdb_changes_since_last_save rdb_last_save_time server_time_usec serving
     paused_timeout_milliseconds term tls total_system_memory waiting_clients watching_clients

@@ -104,7 +104,7 @@ class Host(Machine):
 
     def __init__(self, cluster: Cluster, id: str, *, may_vote: bool) -> None:
         self.cluster = cluster
-        self.monotonic_offset_ms = 0.0
+        self.monotonic_offset_ms = self.boot_offset_ms = 0.0
         self.settings: dict[str, Any] = {}  # These override the cluster's.
         self.is_removed = False  # whether the last process stopped because it was removed from the cluster
         self.why_stopped = ""  # the message with which the last process refused to be a second cluster
@@ -140,6 +140,10 @@ class Host(Machine):
     @property
     def now_ms(self) -> float:
         return self.cluster.now_ms + self.monotonic_offset_ms
+
+    @property
+    def boot_ms(self) -> float:
+        return self.cluster.now_ms + self.boot_offset_ms
 
     @property
     def wall_ms(self) -> float:

@@ -37,6 +37,7 @@ from tests.torture.cluster import ProxiedCluster
 from tests.torture.collection_clients import Collected
 from tests.torture.faults import FAULTS
 from tests.torture.fleet import Fleet
+from tests.torture.lease_switch import switching_leases
 from tests.torture.nemesis import Nemesis, plan
 from tests.torture.options import Options, draw
 
@@ -73,6 +74,7 @@ class Totals:
     fuzzer_commands: int = 0
     overlaps: int = 0
     """Read rounds that overlapped. Those of a node that restarted may be missing."""
+    leases: Counter[str] = field(default_factory=Counter)
     application: Counter[str] = field(default_factory=Counter)
     """What the application of a mixed run has done."""
     seconds: float = 0.0
@@ -108,6 +110,7 @@ class Totals:
                 f"messages received: {self.messages:,}",
                 *([f"field TTLs: {format_counts(self.fields)}"] if self.fields else []),
                 *([f"application: {format_counts(self.application)}"] if self.application else []),
+                f"leases: {format_counts(self.leases)}",
                 f"faults {sum(self.faults.values())}: {format_counts(self.faults)}",
                 f"process exits: {format_counts(self.exits)}",
                 f"frames and connections: {format_counts(self.links)}",
@@ -247,9 +250,10 @@ class ClusterRun(Rounds):
         overlaps = self._overlaps()
         self._add_distance()
         self.fleet.resume()
-        self.nemesis.run_faults([], BEFORE_S)
-        faults_s = time.monotonic()
-        self.nemesis.run_faults(faults, FAULTS_S)
+        with switching_leases(self.cluster, random, totals.leases):
+            self.nemesis.run_faults([], BEFORE_S)
+            faults_s = time.monotonic()
+            self.nemesis.run_faults(faults, FAULTS_S)
         healed_s = time.monotonic()
         self.nemesis.heal()
         self._add_distance()

@@ -11,7 +11,7 @@ from typing import Final
 
 from kvnode import versions
 from kvnode.config import layers
-from kvnode.config.cache_settings import CACHE_SETTINGS, NO_CACHE_POLICY_YET, NO_EVICTION_YET
+from kvnode.config.cache_settings import CACHE_SETTINGS, NO_EVICTION_YET
 from kvnode.config.members import ConfigError
 from kvnode.config.settings import SETTINGS
 from kvnode.node.commands.host import WORDS_MAX, Host, NodeHost
@@ -30,9 +30,11 @@ EXPECT_ARCHIVE: Final = b"\0EXPECTARCHIVE"
 CHANGE_BYTES_MAX: Final = 16 * 1024
 ARCHIVE_SETTING: Final = "archive_lag_warn_ms"
 ARCHIVE_LAG_WARN_MS: Final = 60_000
-NO_WORKER_USER_YET: Final = (
-    f"the setting needs cluster version {versions.WORKER_USER}; upgrade all members and run `kvnode upgrade finish`"
-)
+NEEDED_VERSIONS: Final = {
+    "cache_policy": versions.CACHE_POLICIES,
+    "lease_reads": versions.LEASES,
+    "worker_user": versions.WORKER_USER,
+}
 
 
 # At the client's node
@@ -108,11 +110,11 @@ def _set(store: Evaluation, args: Command) -> Reply:
         # Safety: A declaration leads to EVICT entries, which release 0.5.0 cannot apply.
         if store.keyspace.version < versions.EVICTION and values[name] != SETTINGS[name].default:
             raise CommandError(f"ERR {name}: {NO_EVICTION_YET}")
-    # Safety: A leader of release 0.6.0 would ignore this setting, and evict the keys that it keeps.
-    if "cache_policy" in values and store.keyspace.version < versions.CACHE_POLICIES:
-        raise CommandError(f"ERR cache_policy: {NO_CACHE_POLICY_YET}")
-    if "worker_user" in values and store.keyspace.version < versions.WORKER_USER:
-        raise CommandError(f"ERR worker_user: {NO_WORKER_USER_YET}")
+    # Safety: A leader of release 0.6.0 would ignore these, and for example evict the keys that `cache_policy` keeps.
+    for name, version in NEEDED_VERSIONS.items():
+        if name in values and store.keyspace.version < version:
+            remedy = "upgrade all members and run `kvnode upgrade finish`"
+            raise CommandError(f"ERR {name}: it needs cluster version {version}; {remedy}")
     return _log(store, values)
 
 
@@ -146,9 +148,8 @@ def _unset(store: Evaluation, args: Command) -> Reply:
     """After a rollback, the log may have a setting that only the later release knows."""
     logged = {name.encode(): name for name in config_in(store.keyspace.settings)}
     names = [logged.get(word) or _name(word) for word in args[1:]]
-    if store.keyspace.version < versions.CACHE_POLICIES:
-        names = [name for name in names if name != "cache_policy"]  # It cannot have been set.
-    return _log(store, dict.fromkeys(names))
+    may_be_set = [name for name in names if store.keyspace.version >= NEEDED_VERSIONS.get(name, 0)]
+    return _log(store, dict.fromkeys(may_be_set))
 
 
 @command(

@@ -291,6 +291,7 @@ class NodeHost(Host):
         for session in self.clients().values():
             session.output.closes_when_unavailable = config.close_when_unavailable != 0
             session.is_readonly &= not config.cluster_protocol
+        self.node.wants_leases = config.lease_reads != 0
         limits.key_bytes_max = config.key_bytes_max
         limits.value_bytes_max = config.value_bytes_max
         limits.pattern_bytes_max = config.pattern_bytes_max

@@ -14,9 +14,9 @@ from kvnode.node.monitoring.info import Fields
 _OF_NODE: Final = """
     catch_up_bytes_received catch_up_entries_received commit_total_us commits damage_found damage_healed
     elections_started evicted_clients evicted_keys expired_keys expired_subkeys fsync_total_us fsyncs leader_changes
-    log_appends log_bytes_written log_records read_rounds_overlapped redelivered_elements rejected_connections
-    scrub_bytes_read scrub_passes total_commands_processed total_connections_received total_net_input_bytes
-    total_net_output_bytes turns
+    lease_confirmations log_appends log_bytes_written log_records read_rounds_overlapped redelivered_elements
+    rejected_connections scrub_bytes_read scrub_passes total_commands_processed total_connections_received
+    total_net_input_bytes total_net_output_bytes turns
 """
 """These restart at 0 when the node reopens its log."""
 _OF_PROCESS: Final = """

@@ -250,6 +250,8 @@ class NodeStatus:
         yield "leader_changes", self.leader_changes
         yield "elections_started", raft.elections_started
         yield "read_rounds_overlapped", raft.read_rounds_overlapped
+        yield "lease_remaining_ms", raft.leading.lease.remaining_ms if raft.leading else 0
+        yield "lease_confirmations", raft.lease_confirmations
         yield "commits", self.commit_latencies.count
         yield "commit_total_us", self.commit_latencies.total_us
         for member in raft.members:

@@ -146,6 +146,8 @@ Message = (
     | ArchiverReport
     | WorkerCountsWanted
     | WorkerCounts
+    | m.PromiseRequest
+    | m.PromiseReply
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 _RECORDS: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)

@@ -49,15 +49,16 @@ class Stop(Enum):
 class Executor:
     """Executes a session's consecutive reads and writes on the leader.
 
-    After `run`, three fields describe the commands that ran. `has_read`: they accessed the keyspace, which even an
-    error reply can reveal. `wrote`: they added to the open batch. `written`: the number of commands up to the last one
-    that wrote, if their outcome is logged.
+    After `run`, two fields describe the commands that ran. `wrote`: they added to the open batch. `written`: the number
+    of commands up to the last one that wrote, if their outcome is logged.
 
     `bytes_left` limits the effects of writes. One that exceeds it is undone, and counts as long."""
 
     def __init__(self, node: NodeContext, sessions: Sessions, batches: Batches, common: CommonSteps) -> None:
-        self.has_read = self.wrote = False
+        self.wrote = False
         self.written = 0
+        self._has_read = False  # whether the run accessed the keyspace, which even an error reply can reveal
+        self._has_tried_write = False
         self.bytes_left = NEVER
         self._node = node
         self._sessions = sessions
@@ -84,7 +85,7 @@ class Executor:
     def run(self, pending: PendingReply, batch: RequestBatch, end: int) -> Stop:
         """Execute the batch's commands up to position `end` at most, and add their replies to `pending`."""
         session, evaluation = pending.session, self._evaluation
-        self.has_read = self.wrote = False
+        self._has_read = self._has_tried_write = self.wrote = False
         self.written, stop = 0, Stop.DONE
         evaluation.seen = 0
         evaluation.script_seconds = 0.0
@@ -169,7 +170,18 @@ class Executor:
             self._batches.open_bytes += batch.size
         return Stop.CUT_SHORT if reply_bytes > cut_at else stop
 
-    def hold_reply(self, pending: PendingReply, wrote: bool, has_read: bool, written: int) -> None:
+    def needs_round(self) -> bool:
+        """Whether the replies of the last run must wait for a read barrier.
+
+        Safety: A lease confirms only reads. A write without an effect, such as SADD of a member that a newer leader has
+        removed, would otherwise be lost if a clock is wrong."""
+        return self._has_read and (self._has_tried_write or not self.lease_confirms_read())
+
+    def lease_confirms_read(self) -> bool:
+        leader = self._raft.leading
+        return leader is not None and leader.lease.confirms_read()
+
+    def hold_reply(self, pending: PendingReply, wrote: bool, needs_round: bool, written: int) -> None:
         """Safety: Hold the reply until the data that it depends on is committed and leadership is confirmed.
 
         Safety: A forwarded write and its outcome share a record, even if the request has been dropped or times out. The
@@ -181,7 +193,7 @@ class Executor:
         self._batches.add(pending, seen)
         if seen == OPEN:
             pending.is_logged = True
-        elif has_read:
+        elif needs_round:
             pending.hold()
             self.barrier().pending_replies.append(pending)
         if written and isinstance(session, RemoteSession) and session.logs_outcome:
@@ -230,7 +242,7 @@ class Executor:
         if spec.kind is SESSION:
             return known_reply(command)
         evaluation = self._evaluation
-        self.has_read = True
+        self._has_read = True
         if evaluation.keyspace.db.has_ttls:
             expire_for(evaluation, spec, command)
         if spec is GET:
@@ -249,6 +261,7 @@ class Executor:
 
     def _write(self, spec: CommandSpec, command: Command) -> Reply:
         evaluation = self._evaluation
+        self._has_tried_write = True
         if spec.runs_script:
             self._workers.on_script(self._sessions.caller, command)
         if self._memory_limit.bytes_max:

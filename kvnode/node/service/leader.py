@@ -5,7 +5,7 @@ a client could see a write that is later rolled back, or stale data from a depos
 
   * A command that wrote, or that read from the open batch, waits until that batch's record commits. The record is
     proposed after the read, so its commit in this term also confirms leadership.
-  * Any other read waits for a read barrier, and for the commit of any uncommitted record that it saw.
+  * Any other read waits for a read barrier, unless the leader has a lease, and for the commit of any uncommitted record that it saw.
 """
 
 from __future__ import annotations
@@ -143,7 +143,7 @@ class LeaderService:
             self._turn.charge_copy(pending.reply_bytes)
             session.output.pending_bytes += pending.reply_bytes
             session.pending_replies.append(pending)
-            executor.hold_reply(pending, executor.wrote, executor.has_read, executor.written)
+            executor.hold_reply(pending, executor.wrote, executor.needs_round(), executor.written)
         if stop is Stop.CUT_SHORT and isinstance(session, RemoteSession):
             self._sessions.cut_short(session)
         elif stop is Stop.BATCH_FULL:
@@ -193,7 +193,10 @@ class LeaderService:
             self.long_writes.queue.append(pending)  # the expired keys must be deleted first, which is a write
         else:
             pending.deferred_ms = self.evaluation.now_ms
-            self._common.reads.defer(pending, self._executor.barrier())
+            if self._executor.lease_confirms_read():
+                self._common.reads.run_confirmed(pending, self.raft.commit_seq)
+            else:
+                self._common.reads.defer(pending, self._executor.barrier())
         return True
 
     def _has_expired(self, number: int, keys: list[bytes]) -> bool:

@@ -127,7 +127,7 @@ class LongWrites:
         pending.skips_reply = pending.session.output.skips_reply
         pending.replies.append(self._executor.encode_with_seq(pending, reply, wrote, owns_entry))
         turn.charge_copy(len(pending.replies[0]))
-        self._executor.hold_reply(pending, wrote, has_read=True, written=int(owns_entry))
+        self._executor.hold_reply(pending, wrote, needs_round=True, written=int(owns_entry))
         if wrote and self._can_serve():  # otherwise it is rolled back, or logged if the leadership transfer fails
             self._batches.propose()
         self._sessions.retry_waiting()

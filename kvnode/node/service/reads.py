@@ -88,6 +88,11 @@ class Reads:
         pending.is_deferred = True
         barrier.pending_replies.append(pending)
 
+    def run_confirmed(self, pending: PendingReply, seq: int) -> None:
+        """Evaluate commands that need no barrier, once `seq` is applied."""
+        pending.is_deferred = True
+        self.on_confirmed([pending], seq)
+
     def on_confirmed(self, confirmed: list[PendingReply], seq: int) -> None:
         applied_seq = self._applier.applied_seq
         for pending in confirmed:

@@ -63,6 +63,7 @@ DEFINITIONS: Final = {
     "term": D("The current Raft term.", "term"),
     "leader_changes_total": D("Terms in which the node has known a leader.", "leader_changes"),
     "elections_started_total": D("Elections in which the node was a candidate.", "elections_started"),
+    "lease_confirmations_total": D("Read rounds that this node's lease has replaced.", "lease_confirmations"),
     "last_seq": D("The seq (log index) of the last entry in the log.", "last_seq"),
     "durable_seq": D("The last seq that is fsynced on this node.", "durable_seq"),
     "commit_seq": D("The last seq known to be on a quorum.", "commit_seq"),

@@ -24,6 +24,7 @@ from kvnode.store.commands.receipts import RECEIPTS
 from tests.support.cluster.harness import HANG_S, PRODUCT_TIMEOUTS, STABLE_TIMEOUTS, eventually
 from tests.torture import checks
 from tests.torture.clients import CLOSED, BalancedClient, Clients, Shared, Spec, all_workloads
+from tests.torture.lease_switch import switching_leases
 from tests.torture.mixed.application import (
     ADD_WORKER_USER,
     DATABASE,
@@ -111,7 +112,8 @@ class MixedRounds(Rounds):
                 if self.standby and self.rounds % 2:
                     nemesis.after(Random(f"export {name}").uniform(0, PLAN_S), self.standby.kill)
                 faults_s = time.monotonic()
-                nemesis.run_faults(faults, PLAN_S + self.application.socket_timeout_s + OVERTIME_S)
+                with switching_leases(self.cluster, Random(f"leases {name}"), totals.leases):
+                    nemesis.run_faults(faults, PLAN_S + self.application.socket_timeout_s + OVERTIME_S)
                 healed_s = time.monotonic()
                 nemesis.heal()
                 self._balanced[:] = self.cluster.ids

@@ -171,7 +171,7 @@ def test_operations_completed_before_the_disk_filled_up_are_reported() -> None:
     rig.disk.capacity = rig.disk.bytes_used + 1000 + len(rig.disk.file(DIRECTORY / "ballot").data)
     large = chain(1, term=2, after=records[-1], value=LARGE)
     assert rig.perform(hard_state, *appends(records), *appends(large)) == [
-        ev.HARD_STATE_SAVED(2, "B"),
+        ev.HARD_STATE_SAVED(2, "B", 0),
         *map(appended, records),
         FULL,
     ]
@@ -183,11 +183,11 @@ def test_hard_state_bypasses_queued_appends_and_uses_the_reserve() -> None:
     rig.fill(100)
     assert rig.perform(*appends([record])) == [FULL]
     assert rig.has_reserve(), "a large append does not release the reserve"
-    assert rig.perform(SaveHardState(2, None)) == [ev.HARD_STATE_SAVED(2, None)]
+    assert rig.perform(SaveHardState(2, None)) == [ev.HARD_STATE_SAVED(2, None, 0)]
     assert not rig.has_reserve()
     assert rig.perform(SaveHardState(3, "C"), SaveHardState(4, "A")) == [
-        ev.HARD_STATE_SAVED(3, "C"),
-        ev.HARD_STATE_SAVED(4, "A"),
+        ev.HARD_STATE_SAVED(3, "C", 0),
+        ev.HARD_STATE_SAVED(4, "A", 0),
     ]
     assert rig.pause() == []
     assert rig.has_reserve(), "the new hard state frees the space of the old one"
@@ -211,7 +211,7 @@ def test_small_appends_may_use_part_of_the_reserve() -> None:
     assert not rig.has_reserve()
     assert rig.disk.capacity is not None
     assert rig.disk.capacity - rig.disk.bytes_used > RESERVE_BYTES - RESERVE_APPEND_BYTES_MAX - 1000, "the rest is kept"
-    assert rig.perform(SaveHardState(2, "B")) == [ev.HARD_STATE_SAVED(2, "B")]
+    assert rig.perform(SaveHardState(2, "B")) == [ev.HARD_STATE_SAVED(2, "B", 0)]
     assert rig.pause() == []
     assert rig.records() == raws(done)
     rig.free_space()
@@ -261,7 +261,7 @@ def test_promotion_and_truncation_wait_until_the_reserve_is_refilled() -> None:
     rig.fill()
     assert rig.perform(SaveVoter(), TruncateLog(records[1].last_seq), SaveHardState(2, None)) == [
         FULL,
-        ev.HARD_STATE_SAVED(2, None),
+        ev.HARD_STATE_SAVED(2, None, 0),
     ]
     assert not rig.log.identity.may_vote
     assert rig.records() == raws(records)
@@ -282,7 +282,7 @@ def test_truncation_removes_queued_records(kept: int) -> None:
     rig.perform(*appends(records[2:4]), SaveVoter(), *appends(records[4:]))
     cut_at = records[kept - 1].last_seq if kept else 0
     later = chain(2, term=2, after=records[kept - 1] if kept else None)
-    assert rig.perform(TruncateLog(cut_at), SaveHardState(2, "B"), *appends(later)) == [ev.HARD_STATE_SAVED(2, "B")]
+    assert rig.perform(TruncateLog(cut_at), SaveHardState(2, "B"), *appends(later)) == [ev.HARD_STATE_SAVED(2, "B", 0)]
     rig.free_space()
     events = rig.pause()
     expected: list[ev.Event] = []
@@ -333,8 +333,8 @@ def test_hard_states_are_saved_in_order_and_before_the_records_of_their_term() -
     assert rig.pause() == []
     rig.free_space()
     assert rig.pause() == [
-        ev.HARD_STATE_SAVED(2, "B"),
-        ev.HARD_STATE_SAVED(3, None),
+        ev.HARD_STATE_SAVED(2, "B", 0),
+        ev.HARD_STATE_SAVED(3, None, 0),
         appended(records[0]),
         SPACE_FREED,
     ]
@@ -423,7 +423,7 @@ def test_random_operations_match_a_model_while_free_space_varies(seed: int) -> N
         elif kind == "ballot":
             term += 1
             rig.writing.perform([SaveHardState(term, "A")])
-            asked.append(ev.HARD_STATE_SAVED(term, "A"))
+            asked.append(ev.HARD_STATE_SAVED(term, "A", 0))
         elif kind == "fill":
             rig.fill(random.choice((0, 3000, 50_000)))
         elif kind == "room":
@@ -522,7 +522,7 @@ def test_queued_appends_share_one_fsync() -> None:
     assert posted.events == [
         BLOCKED,
         appended(records[3]),
-        ev.HARD_STATE_SAVED(2, None),
+        ev.HARD_STATE_SAVED(2, None, 0),
         appended(records[8]),
     ]
     assert rig.disk.calls.count(("fdatasync", segment_paths(rig.disk)[0].name)) == 2
@@ -616,7 +616,7 @@ def test_stopping_on_a_full_disk_drops_queued_appends() -> None:
     worker.stop()
     rig.log.close()
     assert posted.failures == []
-    assert posted.events[-1] == ev.HARD_STATE_SAVED(2, "B")
+    assert posted.events[-1] == ev.HARD_STATE_SAVED(2, "B", 0)
     assert appended(large[0]) not in posted.events
     assert rig.records() == raws(written)
 
