@@ -1,7 +1,9 @@
 """A database: keys with their values and expiry times, and a sorted index of the keys for KEYS, RANGE and digests.
 
-Inserting into the index costs more than the write itself, so the index is updated lazily: when the node is idle,
-before a read that needs it, and when deleted keys take too much memory.
+Inserting into the index costs more than the write itself, so the index is updated lazily: when the node is idle, and
+before a read that needs it. A busy node whose keys come and go, as in a cache, would still have to insert and remove
+each of them to release their names. It *relists* the database instead: it empties the index, and takes the table's keys
+as the unmerged ones.
 """
 
 from __future__ import annotations
@@ -13,9 +15,9 @@ from sortedcontainers import SortedList, SortedSet
 
 from kvnode.store.expiries import Expiries
 from kvnode.store.key_batches import take_last
-from kvnode.store.key_index import add_sorted
+from kvnode.store.key_index import add_sorted, take_all
 from kvnode.store.scan_order import GROUPED_START, GroupedOrder
-from kvnode.store.table import Garbage, Table
+from kvnode.store.table import Garbage, Table, free_some
 
 DATABASES: Final = 16
 
@@ -23,7 +25,10 @@ MERGE_SLICE: Final = 2_000  # keys, at 2 to 4 microseconds each
 MERGE_SLICE_BYTES: Final = 1024 * 1024
 UNMERGED_SPARE: Final = 10 * MERGE_SLICE
 REMOVED_SPARE_BYTES = 1024 * 1024
-"""Deleted keys may take this much, plus half of the database's memory. It is not Final, so that tests can lower it."""
+REMOVED_BYTES_PER_KEY: Final = 50
+"""Deleted keys may take the spare bytes, plus this many for each existing key."""
+RELIST_SLICE = 50_000  # keys, at 20 to 50 nanoseconds each
+"""This and the spare bytes are not Final, so that tests can lower them."""
 
 DATABASE_BYTES: Final = 2_000
 """The memory of an empty database."""
@@ -53,6 +58,22 @@ class Saved:
         self.unindexed: Any = SortedSet()
 
 
+class _Relisting:
+    """`names` will have all keys once those of `dicts` are added. It may also have duplicates and deleted keys."""
+
+    def __init__(self, dicts: list[dict[bytes, Any]], removed_bytes: int) -> None:
+        self.names: list[bytes] = []
+        self.dicts = list(dicts)
+        self.removed_before_bytes = removed_bytes
+
+    def list_some(self) -> bool:
+        """Return whether more keys remain."""
+        end = len(self.names) + RELIST_SLICE
+        while self.dicts and len(self.names) < end:
+            self.names.extend(self.dicts.pop())
+        return bool(self.dicts)
+
+
 class Database(Table):
     """Maps keys to values. Every key that is in only one of the table and `index` is in `_unmerged`."""
 
@@ -69,9 +90,15 @@ class Database(Table):
         self._unmerged_before = 0  # the size of `_unmerged` after the last proportional merge
         self._removed_bytes = 0  # If it is 0, the unmerged keys are distinct, and none is in the index.
         self._grouped_order: GroupedOrder | None = None
+        self.relistings = 0
+        """How often the index has been emptied."""
+        self._relisting: _Relisting | None = None
+        self._outdated: Garbage = []  # the lists that the last relisting has replaced
 
     def __del__(self) -> None:
         self.garbage += (self._unmerged, self.index)
+        self.garbage += self._outdated
+        self._stop_relisting()
         self._drop_grouped_order()
         super().__del__()
 
@@ -133,6 +160,8 @@ class Database(Table):
             self._drop_grouped_order()
         if by < 0:
             self._removed_bytes += KEY_BYTES + len(name)
+        elif self._relisting is not None:
+            self._relisting.names.append(name)
         super()._count_changed(name, by)
 
     def save(self, key: bytes) -> None:
@@ -171,12 +200,36 @@ class Database(Table):
                 saved.unindexed.add(key)
 
     def release_removed(self) -> bool:
-        """Merge a slice if deleted keys take too much memory. Return whether that is still so."""
+        """Do a slice of work if deleted keys take too much memory. Return whether more remains."""
+        if self._outdated:
+            free_some(self._outdated, RELIST_SLICE)
+            return True
         excess = self._removed_bytes - REMOVED_SPARE_BYTES
-        return excess > 0 and excess > self.memory // 2 and self.merge_some()
+        is_due = excess > 1 and excess > REMOVED_BYTES_PER_KEY * self.count
+        if not is_due or self._is_index_in_use():
+            self._stop_relisting()
+            return is_due and self.merge_some()
+        relisting = self._relisting = self._relisting or _Relisting(self.dicts, self._removed_bytes)
+        if not relisting.list_some():
+            self._outdated += (self._unmerged, take_all(self.index))
+            self._unmerged, self._unmerged_before, self._relisting = relisting.names, len(relisting.names), None
+            # Safety: This is never 0, because a key that was added meanwhile may be listed twice.
+            self._removed_bytes = max(1, self._removed_bytes - relisting.removed_before_bytes)
+            self.relistings += 1
+        return True
+
+    def _is_index_in_use(self) -> bool:
+        """Safety: A read that is going through the index and the unmerged keys would miss those that move back."""
+        is_grouping = self._grouped_order is not None and self._grouped_order.is_grouping
+        return is_grouping or any(saved.wanted is None for saved in self.snapshots)
+
+    def _stop_relisting(self) -> None:
+        if self._relisting is not None:
+            self.garbage.append(self._relisting.names)
+            self._relisting = None
 
     def limit_unmerged(self) -> None:
-        """Merge in proportion to the changes since the last call, if short-lived keys are piling up."""
+        """Merge in proportion to the changes since the last call, if keys pile up faster than `release_removed` runs."""
         added = len(self._unmerged) - self._unmerged_before
         if added > 0 and len(self._unmerged) > UNMERGED_SPARE + 2 * (self.count + len(self.index)):
             self.merge_some(min(2 * added, UNMERGED_SPARE))

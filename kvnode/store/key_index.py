@@ -1,4 +1,4 @@
-"""Finds the range of a prefix in a database's sorted index, and adds keys to the index in bulk.
+"""Finds the range of a prefix in a database's sorted index, and adds or removes its keys in bulk.
 
 `SortedList` cannot append, and needs two searches to add a key only if it is missing. This module therefore uses its
 fields: `_lists` has the keys, `_maxes` the last key of each list, and `_index` caches the lists' positions.
@@ -16,6 +16,13 @@ def end_of(prefix: bytes) -> bytes | None:
     """Return the lowest key above all that have this prefix, or None if there is none."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
+
+
+def take_all(index: Any) -> list[list[bytes]]:
+    """Empty the index, and return its keys without copying them."""
+    lists: list[list[bytes]] = index._lists.copy()
+    index.clear()
+    return lists
 
 
 def add_sorted(index: Any, keys: list[bytes]) -> None:

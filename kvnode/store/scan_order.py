@@ -164,6 +164,11 @@ class GroupedOrder:
         self._touched_bytes = 0  # of all groups
         self._is_catching_up = False
 
+    @property
+    def is_grouping(self) -> bool:
+        """Whether it still needs the unmerged keys and the index."""
+        return self._index_start is not None
+
     def touch(self, name: bytes) -> int:
         """See `ScanOrder.touch`."""
         self._groups[group_of(name)].touch(name)
@@ -194,7 +199,7 @@ class GroupedOrder:
         elif names := list(islice(self._index.irange(self._index_start), GROUPING_SLICE)):
             self._index_start = self._group(names) + b"\0"
         else:
-            self._index_start = None
+            self._index_start, self._unmerged = None, []
         return self._index_start is not None
 
     def _group(self, names: list[bytes]) -> bytes:

@@ -17,12 +17,13 @@ from kvnode.store.table import Table
 RANGE_STEP: Final = 100  # keys
 
 
-def lap(keyspace: KeySpace, rules: CacheRules) -> Iterator[tuple[int, list[bytes]]]:
+def lap(keyspace: KeySpace, rules: CacheRules, whole: set[int]) -> Iterator[tuple[int, list[bytes]]]:
     """Yield the number of a database with a list of its keys, which may be empty or outdated.
 
-    A lap has every cache key that exists from its start to its end, except those that the sorted index still lacks."""
+    A lap has every cache key that exists from its start to its end, except those that the sorted index lacks.
+    It does not use the index of the databases in `whole` (sizes.py)."""
     for number in sorted(keyspace.databases):
-        is_whole = number in rules.databases
+        is_whole = number in whole
         if is_whole or number in rules.volatile_databases:
             for keys in _by_partition(keyspace, number, is_whole):
                 yield number, keys

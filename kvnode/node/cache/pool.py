@@ -35,7 +35,7 @@ class Pool:
         self._random = Random(0)
         self._best: list[tuple[int, int, bytes]] = []  # ranks, databases and keys, with the lowest rank last
 
-    def take(self, number: int, key: bytes, uses: UseCounts) -> tuple[int, bytes]:
+    def take(self, number: int, key: bytes, uses: UseCounts, whole: set[int]) -> tuple[int, bytes]:
         """Return the database and the name of a cache key to evict. The given one is the hand's, which is one too."""
         while self._best:
             rank, its_number, its_key = self._best.pop()
@@ -43,7 +43,7 @@ class Pool:
             if 0 <= self._rank(its_number, its_key, uses) <= rank:
                 return its_number, its_key
         ranked = [(self._rank(number, key, uses), number, key)]
-        for its_number, its_key in self._sample():
+        for its_number, its_key in self._sample(whole):
             self.visits += 1 + (len(its_key) >> VISIT_BYTES_SHIFT)
             if (rank := self._rank(its_number, its_key, uses)) >= 0:
                 ranked.append((rank, its_number, its_key))
@@ -64,13 +64,13 @@ class Pool:
             return -1
         return expires_ms or NEVER_MS if self.is_by_expiry else uses.rank_of(key)
 
-    def _sample(self) -> Iterator[tuple[int, bytes]]:
+    def _sample(self, whole: set[int]) -> Iterator[tuple[int, bytes]]:
         """Yield an equal share of each place that a lap goes through, with at least one key of each."""
         rules = self._rules
         tables: list[tuple[int, Table]] = []
         ranges: list[tuple[int, range]] = []
         for number, db in sorted(self._keyspace.databases.items()):
-            if number in rules.databases:
+            if number in whole:
                 tables.append((number, db))
                 continue
             if number in rules.volatile_databases:

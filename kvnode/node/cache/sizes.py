@@ -1,4 +1,4 @@
-"""Estimates the memory of the cache keys from a sample, so that no write has to keep a count."""
+"""Estimates the share and the memory of the cache keys from a sample, so that no write has to keep a count."""
 
 from __future__ import annotations
 
@@ -29,17 +29,34 @@ def places_of(db: Database, prefix: bytes) -> tuple[int, int]:
     return db.index.bisect_left(prefix), len(db.index) if end is None else db.index.bisect_left(end)
 
 
+def whole_databases(keyspace: KeySpace, rules: CacheRules) -> set[int]:
+    """Return the databases in whose tables the cache keys are easy to find. The others may need their sorted index.
+
+    Those are the ones that are declared as a whole, and those in which the patterns cover at least half of the keys."""
+    databases = keyspace.databases.items() if rules.prefixes else ()
+    return rules.databases | {number for number, db in databases if _share(number, db, rules, _sample(db)) >= 1 / 2}
+
+
+def _covered(number: int, db: Database, rules: CacheRules, keys: list[bytes]) -> list[bytes]:
+    return [key for key in keys if rules.covers(number, key, db.expiries.time_of(key) > 0)]
+
+
+def _share(number: int, db: Database, rules: CacheRules, sample: list[bytes]) -> float:
+    return len(_covered(number, db, rules, sample)) / max(1, len(sample))
+
+
 def cache_memory(keyspace: KeySpace, rules: CacheRules) -> int:
     return sum([min(db.memory, _in_database(number, db, rules)) for number, db in keyspace.databases.items()])
 
 
 def _in_database(number: int, db: Database, rules: CacheRules) -> int:
-    if number in rules.databases:
-        if not rules.values.get("cache_exempt_keys"):
-            return db.memory
+    if rules.covers_all(number):
+        return db.memory
+    sample = _sample(db)
+    # The share is well below that of `whole_databases`, so that this does not rely on an index that nobody keeps.
+    if number in rules.databases or (rules.prefixes and _share(number, db, rules, sample) >= 1 / 4):
         # A sample misses one huge key, such as an exempt queue. That key must count as other data, not as cache.
-        sample = _sample(db)
-        return _scaled(db, [key for key in sample if rules.covers(number, key, False)], sample, db.count)
+        return _scaled(db, _covered(number, db, rules, sample), sample, db.count)
     total, is_volatile = 0, number in rules.volatile_databases
     if is_volatile:
         sample = _sample(db.expiries)
@@ -49,8 +66,7 @@ def _in_database(number: int, db: Database, rules: CacheRules) -> int:
         stride = 1 + (stop - first) * len(rules.prefixes) // SAMPLE_KEYS
         sample = [db.index[at] for at in range(first, stop, stride)]
         uncounted = [key for key in sample if not (is_volatile and db.expiries.time_of(key))]
-        chosen = [key for key in uncounted if rules.covers(number, key, db.expiries.time_of(key) > 0)]
-        total += _scaled(db, chosen, sample, stop - first)
+        total += _scaled(db, _covered(number, db, rules, uncounted), sample, stop - first)
     return total
 
 

@@ -15,6 +15,7 @@ from typing import Final
 
 from kvnode.node.cache.hand import lap
 from kvnode.node.cache.pool import VISIT_BYTES_SHIFT, Pool
+from kvnode.node.cache.sizes import whole_databases
 from kvnode.node.context import NodeContext
 from kvnode.node.service.batches import Batches
 from kvnode.node.sessions.sessions import Sessions
@@ -30,6 +31,7 @@ REST_MS: Final = 1_000.0
 REST_MS_PER_VISIT: Final = 0.02
 """After a lap without a cache key, the hand rests until a write needs it, or for about twenty times the lap's work."""
 UNMERGED_MAX: Final = 500
+SAMPLE_INTERVAL_MS: Final = 1_000.0
 
 
 class Eviction:
@@ -58,6 +60,9 @@ class Eviction:
         self._may_have_keys = False  # the lap has found a cache key, or may have missed one
         self._found_none = False  # see `_is_exhausted`
         self._rest_until_ms = 0.0
+        self._whole: set[int] = set()  # the databases that need no index
+        self._sample_due_ms = 0.0
+        self._relistings: dict[int, int] = {}  # those of the other databases when the lap began
 
     def _refresh(self) -> None:
         rules, bytes_max, term = self._node.cache.rules, self._limit.bytes_max, self._node.applier.led_term
@@ -72,11 +77,15 @@ class Eviction:
         self._ceiling = self._keyspace.memory - 1
         self._lap, self._keys, self._position = None, [], 0
         self._found_none, self._rest_until_ms = False, 0.0
+        self._whole, self._sample_due_ms = rules.databases, 0.0
 
     def sweep(self) -> None:
         self._refresh()
         if self._keyspace.uses is not None:
             self._keyspace.uses.fit(len(self._keyspace))
+        if self.is_on and self._turn.now_ms >= self._sample_due_ms:
+            self._sample_due_ms = self._turn.now_ms + SAMPLE_INTERVAL_MS
+            self._whole = whole_databases(self._keyspace, self._rules)
 
     def _is_exhausted(self) -> bool:
         """Safety: A write gets -OOM only if a whole lap found no cache key, and no write had room since its start."""
@@ -105,11 +114,11 @@ class Eviction:
         return self._keyspace.memory - self._bytes_max * TARGET_PERCENT // 100
 
     def _merge_index(self, unmerged_max: int) -> bool:
-        """Update the sorted indexes by one slice. Return whether one is still behind.
-
-        The hand needs them for patterns. In any cache, the names of evicted keys would otherwise pile up, and all be
-        merged in a burst that slows the node for seconds."""
-        return any(db.unmerged > unmerged_max and db.merge_some() for db in self._keyspace.databases.values())
+        """Update the sorted indexes in which the hand looks up prefixes by one slice. Return whether one is behind."""
+        for number, db in self._keyspace.databases.items():
+            if self._rules.prefixes and db.unmerged > unmerged_max and number not in self._whole and db.merge_some():
+                return True
+        return False
 
     def evict_some(self) -> bool:
         """Move the hand by one slice, or until the data is below the target. Return False if it cannot move now."""
@@ -150,12 +159,12 @@ class Eviction:
         self._may_have_keys, self._rest_until_ms = True, 0.0
         number = self._number
         if self._pool.is_by_expiry:
-            number, key = self._pool.take(number, key, uses)
+            number, key = self._pool.take(number, key, uses, self._whole)
         elif uses.take(key):
             self._patience -= 1
             if self._patience > 0:
                 return 0
-            number, key = self._pool.take(number, key, uses)
+            number, key = self._pool.take(number, key, uses, self._whole)
         db = self._keyspace.database(number)
         self._patience, before = min(self._patience + SPARED_PER_EVICTION, PATIENCE_MAX), db.memory
         self._evaluation.evict(number, key)
@@ -165,15 +174,19 @@ class Eviction:
         """Fetch the next keys. Return False at the end of a lap."""
         if self._lap is None:
             self._found_none, self._limit.has_had_room = self._is_exhausted(), False
-            self._may_have_keys = len(self._rules.prefixes) > 0 and self._merge_index(0)
-            self._lap, self._lap_visits = lap(self._keyspace, self._rules), 0
+            self._may_have_keys = self._merge_index(0)
+            indexed = self._keyspace.databases.keys() - self._whole if self._rules.prefixes else set()
+            self._relistings = {number: self._keyspace.database(number).relistings for number in indexed}
+            self._lap, self._lap_visits = lap(self._keyspace, self._rules, self._whole), 0
             uses.start_lap()
         step = next(self._lap, None)
         if step is not None:
             self._number, self._keys, self._position = step[0], step[1], 0
             return True
         self._lap = None
-        if not self._may_have_keys:
+        # Safety: A lap proves nothing if an index was emptied meanwhile.
+        has_kept_index = all(self._keyspace.database(at).relistings == count for at, count in self._relistings.items())
+        if not self._may_have_keys and has_kept_index:
             self._found_none, self._ceiling = True, 0
             self._rest_until_ms = self._turn.now_ms + REST_MS + REST_MS_PER_VISIT * self._lap_visits
         return False

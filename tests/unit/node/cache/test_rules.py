@@ -8,7 +8,7 @@ from kvclient.migration.servers.cache import DeclaredCache
 from kvnode.config.cache_settings import DATABASE_MAX
 from kvnode.node.cache.hand import lap
 from kvnode.node.cache.rules import CacheRules
-from kvnode.node.cache.sizes import cache_memory, key_memory
+from kvnode.node.cache.sizes import cache_memory, whole_databases, key_memory
 from kvnode.store.database import DATABASES
 from kvnode.store.effects import wrap
 from kvnode.store.keyspace import KeySpace
@@ -63,7 +63,9 @@ def test_kvclient_agrees_with_the_node(settings):
 def test_a_lap_and_the_estimate_have_all_cache_keys(settings, count, error):
     keyspace, rules = filled(count), CacheRules(settings)
     names = covered(keyspace, rules)
-    assert {(number, key) for number, keys in lap(keyspace, rules) for key in keys} >= names
+    assert {
+        (number, key) for number, keys in lap(keyspace, rules, whole_databases(keyspace, rules)) for key in keys
+    } >= names
     size = sum(key_memory(keyspace.database(number), key) for number, key in names)
     assert cache_memory(keyspace, rules) == pytest.approx(size, abs=error * keyspace.memory)
 
@@ -75,12 +77,14 @@ def test_one_huge_exempt_key_does_not_count_as_cache():
 
 
 def test_a_lap_passes_no_key_outside_the_prefixes():
-    assert {key[:2] for _, keys in lap(filled(250), CacheRules({"cache_keys": "b:*"})) for key in keys} == {b"b:"}
+    assert {key[:2] for _, keys in lap(filled(250), CacheRules({"cache_keys": "b:*"}), set()) for key in keys} == {
+        b"b:"
+    }
 
 
 def test_a_lap_misses_no_key_of_a_table_that_shrinks_to_one_dict():
     keyspace = filled(250)
-    steps = lap(keyspace, CacheRules({"cache_databases": "0"}))
+    steps = lap(keyspace, CacheRules({"cache_databases": "0"}), {0})
     next(steps)
     keyspace.apply([("DEL", key) for key in keyspace.db.names()[:-100]])
     assert {key for _, keys in steps for key in keys} == set(keyspace.db.names())
