@@ -83,6 +83,8 @@ class Runtime:
         self.watchdog = Watchdog(logger, lambda: self.hub.machine is not None)
         self.pulse_thread = PulseThread(config.heartbeat_ms / 2, lambda: self.hub.node, self._fail_from_thread)
         self._links_lock = self.pulse_thread.links_lock
+        # Each turn calls these. Looking a method up by its name costs more than the call.
+        self._unlock_links, self._lock_links = self._links_lock.release, self._links_lock.acquire
         self.stopped: asyncio.Future[None] = loop.create_future()
         self.over: asyncio.Future[None] = loop.create_future()
         self._writer: Worker
@@ -207,11 +209,11 @@ class Runtime:
         if hub.node is not None:
             hub.input_bytes = 0
         try:
-            self._links_lock.release()
+            self._unlock_links()
             try:
                 outputs = machine.turn(now_ms, _wall() * 1000, events)
             finally:
-                self._links_lock.acquire()
+                self._lock_links()
             if self._poller is not None:
                 self._poller.close()
                 self._poller = None

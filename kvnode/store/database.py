@@ -119,6 +119,10 @@ class Database(Table):
     def has_ttls(self) -> bool:
         return self.expiries.count > 0 or self.field_expiries.count > 0
 
+    def is_expiry_quiet(self, now_ms: int) -> bool:
+        """Return True if active expiry has nothing to do."""
+        return self.expiries.is_quiet(now_ms) and self.field_expiries.is_quiet(now_ms)
+
     def any_expired(self, keys: list[bytes], now_ms: int) -> bool:
         """Return whether one of `keys`, or a field of one, has expired by `now_ms`."""
         return self.expiries.any_expired(keys, now_ms) or self.field_expiries.any_expired(keys, now_ms)
@@ -205,7 +209,7 @@ class Database(Table):
             free_some(self._outdated, RELIST_SLICE)
             return True
         excess = self._removed_bytes - REMOVED_SPARE_BYTES
-        is_due = excess > 1 and excess > REMOVED_BYTES_PER_KEY * self.count
+        is_due = excess > 1 and excess > REMOVED_BYTES_PER_KEY * self.count  # A relisting leaves 1 at least.
         if not is_due or self._is_index_in_use():
             self._stop_relisting()
             return is_due and self.merge_some()

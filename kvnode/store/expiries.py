@@ -96,6 +96,13 @@ class Expiries(Table):
         """Return whether `expired` finds every key that has expired by `now_ms`. If not, each call indexes more."""
         return not self.count or now_ms < self._indexed_ms
 
+    def is_quiet(self, now_ms: int) -> bool:
+        """Return True if `expired` would neither find a key nor extend the index. This is much cheaper to ask."""
+        if not self.count:
+            return True
+        is_extending = len(self._unindexed) > 0 or self._horizon_ms < now_ms + AHEAD_MS // 2
+        return not is_extending and (not self._times or self._times[0] > now_ms)
+
     def may_have_expired(self, now_ms: int) -> bool:
         """Return False if it is certain that no key has expired by `now_ms`."""
         return self.count > 0 and (bool(self.expired(now_ms, 1)) or not self.is_indexed(now_ms))

@@ -25,7 +25,7 @@ from kvnode.node.sessions import intake, memory, session, sessions
 from kvnode.node.tracking import changes as recent_changes
 from kvnode.node.tracking import tracking
 from kvnode.raft import Options as RaftOptions
-from kvnode.store import field_expiry
+from kvnode.store import database, field_expiry
 from kvnode.store.commands import receipts
 from kvnode.store.commands.keys import keys
 from kvnode.store.types.packed import SMALL
@@ -180,6 +180,7 @@ class Options:
     """How much slower than the fastest monotonic clock the clock of a member's leases may be."""
     election_factors: tuple[float, ...] = (1,)
     """Each start of a node multiplies its shortest election timeout by one of these."""
+    removed_spare_bytes: int = database.REMOVED_SPARE_BYTES
     variant: int = 0
 
     @property
@@ -253,6 +254,7 @@ class Options:
             (recent_changes, "RECENT_BYTES_MAX", self.recent_bytes_max),
             (field_expiry, "FIELDS_PER_SLICE", self.fields_per_slice),
             (receipts, "MOVED_BYTES_MAX", len("job9") if self.job_workers else receipts.MOVED_BYTES_MAX),
+            (database, "REMOVED_SPARE_BYTES", self.removed_spare_bytes),
             *packed_limits(self.packed_count),
         )
         before = [(owner, name, getattr(owner, name)) for owner, name, _ in limits]
@@ -289,7 +291,9 @@ def draw(
     if options.readers or options.caches:
         options = _with_fields(options)
     if mixed:
-        options = replace(options, users=3, changes_settings=True, archives=True, views_usage=True)
+        options = replace(
+            options, users=3, changes_settings=True, archives=True, views_usage=True, removed_spare_bytes=0
+        )
         options = _with_stale_settings(_with_jobs(_with_leases(options)))
     if fills_memory:
         options = _with_full_memory(options)

@@ -51,8 +51,7 @@ class ActiveExpiry:
     def run(self) -> None:
         """Call this before commands run. If `is_earning`, call `earn` after them."""
         keyspace, turn = self._keyspace, self._turn
-        has_work = keyspace.has_several or keyspace.db.has_ttls or keyspace.is_expiry_behind
-        if has_work and self._node.raft.leading is not None and self._can_evaluate():
+        if self._node.raft.leading is not None and self._has_work() and self._can_evaluate():
             was_behind, keyspace.is_expiry_behind = keyspace.is_expiry_behind, self._expire()
             if was_behind and not keyspace.is_expiry_behind:
                 self._sessions.retry_after_expiry()
@@ -61,6 +60,14 @@ class ActiveExpiry:
                 self._credit = min(self._credit, max(0, turn.budget))  # Savings would stall clients later.
             self.is_earning = turn.now_ms - self._backlog_ms < EARNING_MS
             self._budget_before, self._began_s = turn.budget, turn.stopwatch()
+
+    def _has_work(self) -> bool:
+        keyspace = self._keyspace
+        if keyspace.is_expiry_behind:
+            return True
+        if not keyspace.has_several:
+            return not keyspace.db.is_expiry_quiet(keyspace.now_ms)
+        return not all(db.is_expiry_quiet(keyspace.now_ms) for db in keyspace.databases.values())
 
     def earn(self) -> None:
         work = self._work_since(self._began_s, self._budget_before - self._turn.budget)

@@ -243,7 +243,7 @@ class Executor:
             return known_reply(command)
         evaluation = self._evaluation
         self._has_read = True
-        if evaluation.keyspace.db.has_ttls:
+        if evaluation.keyspace.db.has_ttls and (spec is not GET or evaluation.keyspace.is_expired(command[1])):
             expire_for(evaluation, spec, command)
         if spec is GET:
             value = evaluation.get(command[1])

@@ -91,6 +91,41 @@ def test_cache_keys_are_found_although_the_index_lags(monkeypatch):
     assert evicted(cluster)
 
 
+def test_a_lap_through_an_index_that_is_emptied_proves_nothing(monkeypatch):
+    monkeypatch.setattr(database, "REMOVED_SPARE_BYTES", 0)
+    cluster = with_cache("cache_keys a:*,c:*")
+    client = cluster.client("A")
+    pipeline(client, [*sets("c:", 5), *sets("kept", 60, 1, options="PX 2000")])
+    cluster.run(1500)
+    node = cluster["A"]
+    hand, keyspace = node.services.leader.eviction, node.applier.keyspace
+    hand._advance(keyspace.uses)  # The lap has begun with the first prefix.
+    monkeypatch.setattr(database.Database, "merge_some", lambda *_: False)  # The node is never idle.
+    cluster.run(1000)
+    assert keyspace.db.relistings == 1
+    while hand._advance(keyspace.uses):
+        assert not hand._keys
+    assert not hand._is_exhausted()
+
+
+@pytest.mark.parametrize(
+    ("declaration", "kept", "needs_index"),
+    [("cache_databases 0", 0, False), ("cache_keys c:*", 20, False), ("cache_keys c:*", 2000, True)],
+)
+def test_a_busy_cache_keeps_an_index_only_if_its_keys_are_few(declaration, kept, needs_index, monkeypatch):
+    monkeypatch.setattr(database, "REMOVED_SPARE_BYTES", 0)
+    cluster = with_cache(declaration, limit=LIMIT + 152 * kept)
+    client = cluster.client("A")
+    pipeline(client, [*sets("kept", kept, 1), *sets("c:", 300, 100)])
+    cluster.run(1100)
+    for number in range(10):
+        fill(client, f"c:{number}:", 300, 100)
+    for id in "AB":
+        assert (len(cluster[id].applier.keyspace.db.index) > kept / 2) == needs_index
+    assert len(client.wait_for("KEYS kept*")) == kept
+    assert int(info_fields(client)["cache_bytes"]) > 0.8 * LIMIT
+
+
 @both_roles
 def test_no_key_vanishes_inside_a_script_or_transaction(at, monkeypatch):
     monkeypatch.setattr(turn, "COMMANDS_PER_TURN", turn.SLICE_COST)
