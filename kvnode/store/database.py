@@ -233,7 +233,7 @@ class Database(Table):
             self._relisting = None
 
     def limit_unmerged(self) -> None:
-        """Merge in proportion to the changes since the last call, if keys pile up faster than `release_removed` runs."""
+        """Merge in proportion to the changes since the last call, if keys pile up despite `release_removed`."""
         added = len(self._unmerged) - self._unmerged_before
         if added > 0 and len(self._unmerged) > UNMERGED_SPARE + 2 * (self.count + len(self.index)):
             self.merge_some(min(2 * added, UNMERGED_SPARE))

@@ -49,6 +49,7 @@ SUITES = {
     "system": Suite(
         "uses real processes, sockets, threads or time, or is too large for `make test`",
         (
+            "tests/bridge/",
             "tests/cluster/",
             "tests/costs/test_system_calls.py",
             "tests/differential/",

@@ -5,7 +5,8 @@ a client could see a write that is later rolled back, or stale data from a depos
 
   * A command that wrote, or that read from the open batch, waits until that batch's record commits. The record is
     proposed after the read, so its commit in this term also confirms leadership.
-  * Any other read waits for a read barrier, unless the leader has a lease, and for the commit of any uncommitted record that it saw.
+  * Any other read waits for a read barrier, unless the leader has a lease, and for the commit of any uncommitted
+    record that it saw.
 """
 
 from __future__ import annotations

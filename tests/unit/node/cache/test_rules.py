@@ -8,7 +8,7 @@ from kvclient.migration.servers.cache import DeclaredCache
 from kvnode.config.cache_settings import DATABASE_MAX
 from kvnode.node.cache.hand import lap
 from kvnode.node.cache.rules import CacheRules
-from kvnode.node.cache.sizes import cache_memory, whole_databases, key_memory
+from kvnode.node.cache.sizes import cache_memory, key_memory, whole_databases
 from kvnode.store.database import DATABASES
 from kvnode.store.effects import wrap
 from kvnode.store.keyspace import KeySpace
