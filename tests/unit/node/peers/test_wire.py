@@ -309,5 +309,6 @@ def test_messages_keep_their_codes() -> None:
         StatusQuery StatusReport Busy ReplyPart IdentityAdopted MembersTarget MemberRequest MemberReply CommitsWanted
         StampsWanted Stamps ClientsDelayed UnprotectedQueues AbsentMembers ScriptRunning KillScript ScriptEnded
         RelayRequest RelayReply ArchiveProgress WorkerHosts ArchiverReport WorkerCountsWanted WorkerCounts
+        PromiseRequest PromiseReply
     """
     assert [kind.__name__ for kind in wire._TYPES] == names.split(), "append a new message to both lists"
