@@ -9,7 +9,7 @@ READY := $(VENV)/.ready
 LINKED := $(VENV)/.linked
 BUILT := $(VENV)/.built
 WHEEL := $(VENV)/wheel
-SOURCE = $(shell find kvnode kvclient -name '*.py' -o -name '*.lua' -o -name '*.[ch]' -o -path '*/static/*' -o -path '*/templates/*')
+SOURCE = $(shell find kvnode kvclient -name '*.py' -o -name '*.lua' -o -path '*/static/*' -o -path '*/templates/*')
 PIP := $(BIN)/python -m pip --quiet --disable-pip-version-check
 PROGRAMS := $(VENV)/programs
 NODE_LIBRARIES := $(if $(shell command -v npm 2>/dev/null),$(PROGRAMS)/.node)
@@ -175,9 +175,8 @@ test-smoke: $(READY)  ## kill and restart real nodes
 test-crash: $(READY)  ## all crash and log replay tests, in full: SIGKILL, power loss and torn writes
 	$(PYTEST) --full -n 2 --dist loadfile tests/crash tests/cluster/test_crash_replay.py tests/faults/test_crashes.py
 
-test-compiled: $(BUILT) $(READY) $(REDIS_SERVERS)  ## the smoke tests, the simulator and the comparison with Redis on the compiled build, and the C bridge
-	$(PYTEST) --suite smoke --suite system -m "not slow" $(SMOKE) tests/simulation/test_compiled.py tests/differential \
-	  tests/bridge
+test-compiled: $(BUILT) $(READY) $(REDIS_SERVERS)  ## the smoke tests, the simulator and the comparison with Redis on the compiled build
+	$(PYTEST) --suite smoke --suite system -m "not slow" $(SMOKE) tests/simulation/test_compiled.py tests/differential
 
 test-system: $(BUILT) $(READY) $(REDIS_SERVERS)  ## the deterministic tests in full, then real processes, sockets and threads
 	$(PYTEST) --full $(PARALLEL) $(DETERMINISTIC)

@@ -1,4 +1,4 @@
-"""Builds kvnode, compiling the modules on the hot path with mypyc, and the C bridge for Lua.
+"""Builds kvnode, compiling the modules on the hot path with mypyc.
 
 Other modules, such as dialing, log repair and the command line, stay interpreted. If compiling fails for any reason,
 such as a missing C compiler or a lack of memory, kvnode is built as pure Python. KVNODE_PURE=1 skips compiling, and
@@ -79,10 +79,6 @@ Declare constants in these modules as Final, or they are looked up by name on ev
 overrides (tests/simulation/options.py) must not be Final, because mypyc inlines such values. net/refused.py is left out
 because mypyc does not support its subclass of list.
 """
-
-BRIDGE = Path("kvnode/scripting/c")
-"""The source of the C module that every compiled build has (kvnode/scripting/bridge.py)."""
-BRIDGE_FLAGS = ["-O2", "-g0", "-fvisibility=hidden", "-fno-plt", "-Werror=implicit-function-declaration"]
 
 BUILD = Path("build/kvnode")
 """Every build starts with this directory empty, so that no file of an earlier build gets into the wheel."""
@@ -221,7 +217,7 @@ class BuildInParallel(build_ext):
     """setuptools can build extensions in parallel, but the sources of one extension only one after the other."""
 
     def build_extensions(self) -> None:
-        library, *others = self.extensions
+        library, *stubs = self.extensions
         compile_serially = self.compiler.compile
         with ThreadPoolExecutor(compiler_jobs()) as pool:
 
@@ -232,7 +228,7 @@ class BuildInParallel(build_ext):
                 self.compiler.compile = compile_in_parallel
                 self.build_extension(library)
                 self.compiler.compile = compile_serially
-                list(pool.map(self.build_extension, others))
+                list(pool.map(self.build_extension, stubs))
             except Exception as error:
                 cause = str(error).rpartition("]")[2].strip("'. ")  # The start of the text is the whole command.
                 raise CannotCompile(f"the C compiler failed or ran out of memory ({cause})") from error
@@ -242,16 +238,10 @@ class BuildInParallel(build_ext):
             raise CannotCompile(f"the compiled library cannot be loaded ({error})") from error
 
 
-def bridge() -> Extension:
-    sources = sorted(str(path) for path in BRIDGE.glob("*.c"))
-    libraries = ["dl"] if sys.platform == "linux" else []  # Before version 2.34, glibc keeps dlsym there.
-    return Extension("kvnode.scripting._bridge", sources, libraries=libraries, extra_compile_args=BRIDGE_FLAGS)
-
-
 def build(*, compiled: bool) -> None:
     shutil.rmtree(BUILD, ignore_errors=True)
     BUILD.mkdir(parents=True)
-    extensions = [*translate(), bridge()] if compiled else []
+    extensions = translate() if compiled else []
     setup(
         ext_modules=extensions, cmdclass={"build_ext": BuildInParallel}, options={"build": {"build_base": str(BUILD)}}
     )

@@ -67,6 +67,7 @@ class Application:
         self._output = stack.enter_context((system.home / "work.out").open("rb"))
         self._submitted = 0
         self._ran = 0
+        self._unfinished = b""  # A reader can see the first part of a write that crosses a page.
 
     @contextmanager
     def _running(self, command: Sequence[str], role: str) -> Iterator[subprocess.Popen[bytes]]:
@@ -96,5 +97,6 @@ class Application:
     def _is_done(self) -> bool:
         if any(process.poll() is not None for process in self._processes):
             raise NotReady(f"{self.system.label}: a producer or worker exited: {self.system.output_tail('library')}")
-        self._ran += sum(line.startswith(b"ran ") for line in self._output)
+        *lines, self._unfinished = (self._unfinished + self._output.read()).split(b"\n")
+        self._ran += sum(line.startswith(b"ran ") for line in lines)
         return self._ran >= self._submitted

@@ -173,9 +173,6 @@ class Config:
     script_memory_bytes_max: int = _setting(
         256 * MIB, "memory use at which a Lua script is aborted", 4 * MIB, 16 * 1024 * MIB
     )
-    script_bridge: int = _setting(
-        1, "run short Lua scripts faster with the compiled build's C module; 0 disables it", 0, 1
-    )
     transaction_time_max_ms: int = _setting(
         20_000, "time after which a transaction or a write of many elements is rolled back", 10, 600_000
     )

@@ -7,7 +7,6 @@ machine         the Lua runtimes and the callbacks that they use
 values          conversion of replies between Python and Lua
 memory          the runtime's memory accounting
 interning       passes many similar strings to Lua in linear time
-bridge          the optional C module in the folder c, which converts small values faster
 clock           the clock that limits a script's time
 functions       the `bit` and `struct` libraries
 

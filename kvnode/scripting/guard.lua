@@ -17,7 +17,6 @@ local WORK_MAX = 200000           -- The most instructions times KiB in use betw
 local WORK_PER_SECOND = 100000    -- The same for each second that a script has left, if that is more.
 local SLOW_SECONDS = 0.05         -- After this long between two clock checks, a tenth of WORK_MAX applies.
 local PIECE_BYTES = 2048          -- Bytes of source that are compiled between two clock checks.
-local BRIDGE_KIB_MAX = 2048       -- The bridge declines while scripts use this much memory, garbage included.
 local NEVER = math.huge
 
 local guard = {null = newproxy()}   -- `null` is cjson.null, the only userdata that scripts may see.
@@ -41,12 +40,6 @@ guard.abort = abort
 function guard.check_time()
   if now() > deadline then abort(TIME) end
 end
-
--- The functions of the C bridge (bridge.py), or none. Each returns nothing if it leaves its work to the Lua code.
--- Safety: scripts never get these functions. A Lua function calls them, so that the hook runs between two calls, and
--- errors and tail calls see the same frames with and without the bridge.
-local bridge = open_bridge and open_bridge(guard.null, guard.check_time) or {}
-guard.bridge = bridge
 
 -- A hook that runs once, before the next instruction, when a thread's interval may be too long.
 local function recheck()
@@ -120,22 +113,14 @@ end
 
 -- Wraps a function so that it runs with the longest hook interval, however much memory is in use. The function must not
 -- run any of the script's code, including metamethods, and must check the clock itself when it scans a long string.
--- `in_c` is the bridge's version of the function, if there is one. It applies until the `options` are changed.
-function guard.codec(f, in_c, options)
+function guard.codec(f)
   return function(...)
-    if in_c and not (options and options.are_changed) then
-      local value = in_c(...)
-      if value ~= nil then return value end
-    end
     is_in_codec = true
     return leave_codec(f(...))
   end
 end
 
-function guard.set_baseline(kib)
-  baseline = kib
-  if bridge.set_heap_limit then bridge.set_heap_limit(kib + BRIDGE_KIB_MAX) end
-end
+function guard.set_baseline(kib) baseline = kib end
 
 -- Makes errors refer to a library instead of a script, until the next call of guard.start.
 function guard.enter_library() chunk = "user_function" end

@@ -293,7 +293,6 @@ local OPTIONS = {
 local function new_library(is_shared)
   local options = {}
   local function reset()
-    options.are_changed = false
     for _, parameters in next, OPTIONS do
       for i = 1, #parameters do options[parameters[i][1]] = parameters[i][2] end
     end
@@ -310,7 +309,7 @@ local function new_library(is_shared)
       local values = {...}
       for i = 1, #parameters do
         local option, parse = parameters[i][1], parameters[i][3]
-        if values[i] ~= nil then options.are_changed, options[option] = true, parse(values[i], i, name) end
+        if values[i] ~= nil then options[option] = parse(values[i], i, name) end
         values[i] = options[option]
       end
       return unpack(values, 1, #parameters)
@@ -321,11 +320,11 @@ local function new_library(is_shared)
     local parts = {}
     append(parts, 0, "", (...), 1, options)
     return (join(parts))
-  end, guard.bridge.json_encode, options)
+  end)
   cjson.decode = guard.codec(function(...)
     if select("#", ...) ~= 1 then error("bad argument #1 to 'decode' (expected 1 argument)") end
     return (decode(arguments.string((...), 1, "decode"), options))
-  end, guard.bridge.json_decode, options)
+  end)
   return cjson
 end
 

@@ -17,7 +17,7 @@ from lupa import lua51  # lupa's default may be LuaJIT, whose compiled loops nev
 
 from kvnode import versions
 from kvnode.reply import OK, CommandAborted, CommandError, Reply, Status, over_limit
-from kvnode.scripting import bridge, functions, values
+from kvnode.scripting import functions, values
 from kvnode.scripting.clock import ScriptClock
 from kvnode.scripting.host import ScriptHost
 from kvnode.scripting.memory import STRING_OVERHEAD_BYTES, LuaMemory
@@ -42,7 +42,6 @@ INTERNING_MAX: Final = 10**8
 """Arguments of one call times their total size: Lua may compare each new string with all the others."""
 
 Call = Callable[[list[bytes]], Reply]
-Bridged = Callable[[list[bytes]], object]
 
 
 class _LimitExceeded(Exception):
@@ -52,9 +51,7 @@ class _LimitExceeded(Exception):
 class _Runtime:
     """A Lua state, the functions that sandbox.lua exports, and the scripts compiled in it."""
 
-    def __init__(
-        self, callbacks: dict[bytes, Any], bridged: Bridged | None, memory_max: int, version: int, seed: int
-    ) -> None:
+    def __init__(self, callbacks: dict[bytes, Any], memory_max: int, version: int, seed: int) -> None:
         lua = lua51.LuaRuntime(
             encoding=None,
             unpack_returned_tuples=True,
@@ -64,7 +61,6 @@ class _Runtime:
             max_memory=2 * memory_max,
         )
         self.memory = LuaMemory(lua, memory_max)
-        self.slots: list[Any] | None = None if bridged is None else bridge.install(lua, bridged)
         load = lua.eval(b"function(text) return assert(loadstring(text, '=kvnode')) end")
         sandbox = load(_SOURCES[b"sandbox.lua"])
         # Safety: Lua sees only what every member offers, so that a stored library loads on any later leader.
@@ -94,10 +90,7 @@ class _Runtime:
 class Machine:
     """Compiles and runs scripts under the time and memory limits. A runtime is created when it is first needed."""
 
-    def __init__(
-        self, time_max_ms: float, memory_max: int, clock: ScriptClock, host: ScriptHost, may_bridge: bool = True
-    ) -> None:
-        self._has_bridge = bridge.state(may_bridge) == "on"
+    def __init__(self, time_max_ms: float, memory_max: int, clock: ScriptClock, host: ScriptHost) -> None:
         self.time_max_ms = time_max_ms
         self._memory_max = max(memory_max, MEMORY_MIN)
         self._clock = clock
@@ -271,8 +264,6 @@ class Machine:
             self._script = None
             self._call = _no_call
             self._is_resp3 = False
-            if runtime.slots is not None:
-                runtime.slots[bridge.REPLY_SLOT] = None
             exception, self._exception = self._exception, None
             pieces = self._reply_pieces
             if pieces:
@@ -334,7 +325,6 @@ class Machine:
                 b"read": _SOURCES.get,
                 b"command": self._command,
                 b"wide_command": self._wide_command,
-                b"take_reply": self._take_reply,
                 b"may_call": self._may_call,
                 b"log": self._log,
                 b"now": self._now,
@@ -347,8 +337,7 @@ class Machine:
                 b"unpack_float": functions.unpack_float,
             }
             seed = self._last_number if self._runtimes else 0  # Two runtimes must not draw the same random numbers.
-            bridged = self._bridged_command if self._has_bridge else None
-            self._runtime = _Runtime(callbacks, bridged, self._memory_max, self._version, seed)
+            self._runtime = _Runtime(callbacks, self._memory_max, self._version, seed)
             self._runtimes.append(self._runtime)
         return self._runtime
 
@@ -387,38 +376,13 @@ class Machine:
             command = values.to_command(arguments)
             if not command:
                 return None, ERROR, values.BAD_ARGUMENT if command is None else values.NO_ARGUMENTS
-            return self._to_lua(self._execute(command))
-        except BaseException as error:
-            return None, ABORTED, self._abort_reason(error)
-
-    def _execute(self, command: list[bytes]) -> Reply:
-        try:
-            return self._call(command)
-        except Exception as failure:
-            if type(failure) is not CommandError:  # Scripts must not catch subclasses, such as CommandAborted.
-                raise
-            return failure
-
-    def _bridged_command(self, command: list[bytes]) -> object:
-        """Run a command for the bridge. Return a plain reply, or a list that Lua then fetches with `_take_reply`.
-
-        Safety: this must not use lupa, which does not know which coroutine is running."""
-        try:
-            reply = self._execute(command)
-            plain = [reply] if self._is_resp3 else values.plain_reply(reply, self._get_runtime().memory)
-            if not isinstance(plain, list):
-                self._check_limits(0)  # The bridge runs only while Lua has space for any plain reply.
-            return plain
-        except BaseException as error:
-            return [None, ABORTED, self._abort_reason(error)]
-
-    def _take_reply(self) -> object:
-        try:
-            slots: Any = self._get_runtime().slots
-            left, slots[bridge.REPLY_SLOT] = slots[bridge.REPLY_SLOT], None
-            if isinstance(left, BaseException):  # The callback itself has failed, as it may after a signal.
-                raise left
-            return self._to_lua(left[0]) if len(left) == 1 else tuple(left)
+            try:
+                reply = self._call(command)
+            except Exception as failure:
+                if type(failure) is not CommandError:  # Scripts must not catch subclasses, such as CommandAborted.
+                    raise
+                reply = failure
+            return self._to_lua(reply)
         except BaseException as error:
             return None, ABORTED, self._abort_reason(error)
 

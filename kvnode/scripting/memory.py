@@ -64,15 +64,6 @@ class LuaMemory:
                 self._interner.intern(string)
         return string
 
-    def needs_no_preparing(self, string: bytes) -> bool:
-        """Return whether a string may go to Lua without `prepare`, and count it if so."""
-        if len(string) < SAMPLED_BYTES_MIN:
-            return True
-        if self._sampled_strings >= SAMPLED_STRINGS_MAX:
-            return False
-        self._sampled_strings += 1
-        return True
-
     def shrink(self) -> bool:
         """Free what a script left behind. Return False if that fails.
 

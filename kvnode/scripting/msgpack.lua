@@ -183,7 +183,7 @@ local function read_values(name, data, limit, offset)
 end
 
 local cmsgpack = {
-  pack = guard.codec(pack, guard.bridge.msgpack_pack),
+  pack = guard.codec(pack),
   unpack = guard.codec(function(data)
     if type(data) ~= "string" then data = arguments.string(data, 1, "unpack") end
     if data == "" then return end
@@ -191,7 +191,7 @@ local cmsgpack = {
     if at > #data then return first end
     local values, count = read_values("unpack", data, #data, at - 1)
     return first, unpack(values, 1, count)
-  end, guard.bridge.msgpack_unpack),
+  end),
   unpack_limit = guard.codec(function(data, limit, offset)
     limit, offset = arguments.int(limit, 2, "unpack_limit"), arguments.int(offset, 3, "unpack_limit", 0)
     local values, count, after = read_values("unpack_limit", data, limit, offset)

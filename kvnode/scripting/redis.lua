@@ -5,7 +5,6 @@ local error, type, select, rawget, next, unpack = error, type, select, rawget, n
 local format, match, find, sub = string.format, string.match, string.find, string.sub
 local modf, concat, tonumber, getmetatable, gcinfo = math.modf, table.concat, tonumber, getmetatable, gcinfo
 local STATUS, ERROR, LIST, PACKED, ABORTED = kinds.STATUS, kinds.ERROR, kinds.LIST, kinds.PACKED, kinds.ABORTED
-local run_command, take_reply = guard.bridge.run_command, python.take_reply
 
 local ARGUMENTS_MAX = 30          -- The most arguments of one call into Python. lupa's cost grows with their square.
 local ITEMS_MAX = 200             -- The most items of a result that is returned to Python as separate values.
@@ -63,14 +62,6 @@ local function command_runner(on_error)
     return (on_error({err = ...}))
   end
   return function(...)
-    if run_command then
-      local reply, has_run = run_command(...)
-      if reply ~= nil then return reply end
-      if has_run then
-        check_stack()
-        return (convert(take_reply()))
-      end
-    end
     if select("#", ...) <= ARGUMENTS_MAX and probe.used_kib < SMALL_HEAP_KIB then return (convert(command(...))) end
     return (convert(checked_command(...)))
   end

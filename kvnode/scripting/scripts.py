@@ -24,7 +24,7 @@ class Scripts:
     """Compiles, caches and runs scripts. The least recently used script is evicted first.
 
     `clock`, `stopwatch` and `pulse` are described in ScriptClock. A script may keep half of `memory_max` bytes, and may
-    allocate up to twice `memory_max` between two checks. `may_bridge` allows the C bridge (bridge.py)."""
+    allocate up to twice `memory_max` between two checks."""
 
     def __init__(
         self,
@@ -34,11 +34,10 @@ class Scripts:
         stopwatch: Callable[[], float] = float,
         pulse: Callable[[], None] = lambda: None,
         host: ScriptHost | None = None,
-        may_bridge: bool = True,
     ) -> None:
         self.clock = ScriptClock(clock, stopwatch, pulse)
         self.host = host or ScriptHost()
-        self._machine = Machine(time_max_ms, memory_max, self.clock, self.host, may_bridge)
+        self._machine = Machine(time_max_ms, memory_max, self.clock, self.host)
         self._libraries: dict[bytes, Script] = {}
         self._bytes_max = memory_max // SOURCES_DIVISOR
         self._bytes = 0

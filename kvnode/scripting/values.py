@@ -17,7 +17,7 @@ from typing import Any, Final, cast
 import msgpack
 
 from kvnode.invariant import InvariantError
-from kvnode.reply import OK, CommandError, Members, NullArray, Pairs, Reply, Resp3Value, Rows, Status, Verbatim
+from kvnode.reply import CommandError, Members, NullArray, Pairs, Reply, Resp3Value, Rows, Status, Verbatim
 from kvnode.scripting.memory import STRING_OVERHEAD_BYTES, LuaMemory
 
 STATUS: Final = 1
@@ -195,27 +195,6 @@ def short_array(reply: Reply) -> list[Reply] | None:
         elif item is not None:
             return None
     return items if size <= CHECK_BYTES else None
-
-
-def plain_reply(reply: Reply, memory: LuaMemory) -> object:
-    """Return a small RESP2 reply as the bridge takes it: a float, bytes, None, True for OK, or a tuple for an array.
-
-    Any other reply is returned in a list."""
-    if isinstance(reply, int):
-        return float(reply)
-    if reply is None:
-        return None
-    if isinstance(reply, bytes):
-        return reply if len(reply) <= CHECK_BYTES and memory.needs_no_preparing(reply) else [reply]
-    if reply is OK:
-        return True
-    items = short_array(reply)
-    if items is None:
-        return [reply]
-    for item in items:
-        if isinstance(item, bytes) and not memory.needs_no_preparing(item):
-            return [reply]
-    return tuple(items)
 
 
 def to_command(arguments: tuple[object, ...]) -> list[bytes] | None:

@@ -33,7 +33,6 @@ def source(tmp_path):
     (source / "kvnode").mkdir(parents=True)
     for name in ("pyproject.toml", "README.md", "LICENSE", "kvnode/__init__.py", "kvnode/invariant.py"):
         shutil.copy(ROOT / name, source / name)
-    shutil.copytree(ROOT / "kvnode/scripting/c", source / "kvnode/scripting/c")
     (source / "kvnode" / "second.py").write_text("def first(data: bytes) -> int:\n    return data[0]\n")
     table = 'COMPILED = {"kvnode": "invariant second"}'
     text, count = re.subn(r"^COMPILED = \{.*?^\}", table, (ROOT / "setup.py").read_text(), flags=re.M | re.S)

@@ -49,7 +49,6 @@ SUITES = {
     "system": Suite(
         "uses real processes, sockets, threads or time, or is too large for `make test`",
         (
-            "tests/bridge/",
             "tests/cluster/",
             "tests/costs/test_system_calls.py",
             "tests/differential/",

@@ -17,7 +17,6 @@ from kvnode import portability
 from kvnode.config.cache_settings import CACHE_SETTINGS
 from kvnode.config.config import SETTINGS, Config, Member
 from kvnode.reply import Reply
-from kvnode.scripting import bridge
 from kvnode.store.database import DATABASES
 from kvnode.versions import RELEASE
 
@@ -54,7 +53,6 @@ def server(config: Config, redis_version: str, up_ms: float, wall_ms: float) -> 
     yield "redis_mode", mode(config)
     yield "kvnode_version", RELEASE
     yield "python_version", platform.python_version()
-    yield "script_bridge", bridge.state(bool(config.script_bridge))
     yield "os", f"{platform.system()} {platform.release()} {platform.machine()}"
     yield "arch_bits", sys.maxsize.bit_length() + 1
     yield "process_id", os.getpid()

@@ -131,7 +131,6 @@ class Services:
         follower = FollowerService(node, sessions, peers, self.leader.free, self.sender, common)
         self.scheduler = Scheduler(node, sessions, self.leader, follower, peers)
         limits = node.config.script_time_max_ms, node.config.script_memory_bytes_max
-        may_bridge = bool(node.config.script_bridge)
         evaluation_host = EvaluationHost(
             why_not_version=cluster.version.why_not_version,
             why_not_settings=partial(why_not_logged, node.config),
@@ -142,7 +141,7 @@ class Services:
             count_subscribers=self.counts.receivers,
             stopwatch=process.stopwatch,
             pulse=pulse,
-            scripts=Scripts(*limits, process.clock, process.stopwatch, pulse, NodeScriptHost(host), may_bridge),
+            scripts=Scripts(*limits, process.clock, process.stopwatch, pulse, NodeScriptHost(host)),
         )
         node.applier.end_replay(evaluation_host, self._on_appended, self._on_applied)
         host.use_cluster_settings([])

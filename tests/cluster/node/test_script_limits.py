@@ -10,7 +10,7 @@ import pytest
 import redis
 
 from tests.support.cluster.fixtures import MakeCluster, ReusedCluster, started
-from tests.support.cluster.harness import PRODUCT_TIMEOUTS, Cluster, eventually, is_build_current
+from tests.support.cluster.harness import PRODUCT_TIMEOUTS, Cluster, eventually
 
 TIME = "script_time_max_ms"
 MEMORY = "script_memory_bytes_max"
@@ -250,11 +250,3 @@ def test_a_leader_survives_a_follower_that_dies_during_a_script(make_cluster: Ma
     assert TIME in str(script.exception())
     assert "leadership lost" not in calm.cluster.log_text(calm.nodes["leader"])
     assert calm.client("leader").set("k", "v")
-
-
-@pytest.mark.parametrize("setting", [0, 1])
-def test_info_says_whether_scripts_use_the_bridge(make_cluster: MakeCluster, setting: int) -> None:
-    cluster = started(make_cluster("A", {"script_bridge": setting}))
-    expected = "off" if not setting else "on" if is_build_current() else "not_built"
-    assert cluster.info("A", "server")["script_bridge"] == expected
-    assert cluster.client("A").eval("return cjson.encode({redis.call('INCR', KEYS[1])})", 1, "n") == b"[1]"

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 ROOT = Path(__file__).resolve().parents[3]
-SOURCE_SUFFIXES = (".py", ".lua", ".c", ".h", ".html", ".js", ".css", ".txt", ".sh", ".service")
+SOURCE_SUFFIXES = (".py", ".lua", ".html", ".js", ".css", ".txt", ".sh", ".service")
 LOOSE_PORTS_RESERVED = 64
 STABLE_TIMEOUTS = {"election_timeout_ms": 1500, "election_timeout_max_ms": 2000, "request_timeout_ms": 10_000}
 """The harness's defaults. A busy machine causes no election, and a request outlasts a failover with split votes."""
