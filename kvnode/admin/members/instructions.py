@@ -22,7 +22,7 @@ _NOT_INHERITED = "join", "gone_members", "http", "listen", "log_format"
 
 
 def start_steps(connector: Connector, state: LeaderState, new: Member, members: Iterable[Member]) -> str:
-    """Return the new node's start command. It has the leader's settings, because most must agree on all members."""
+    """Return the new node's start command. It has the leader's own settings, because most must agree."""
     leader, lines = state.leader.node, []
     try:
         reply = connector.execute(state.addresses[leader], command("CONFIG", "GET", "*"), REQUEST_TIMEOUT_S)
@@ -33,8 +33,10 @@ def start_steps(connector: Connector, state: LeaderState, new: Member, members: 
     directory = PurePosixPath(found.get("dir", ""))
     data = str(directory.with_name(new.id)) if directory.name == leader else f"data/{new.id}"
     options = {"id": new.id, "data": data, "cluster": _listed(members), "join": state.roster.cluster_id}
+    # The log brings the cluster's values. As flags, they would outlast `kvnode config unset`.
+    omitted = {*_NOT_INHERITED, *state.leader.cluster_settings}
     for name, setting in SETTINGS.items():
-        if name in found and name not in _NOT_INHERITED and found[name] != str(setting.default):
+        if name in found and name not in omitted and found[name] != str(setting.default):
             options[name] = found[name]
     if found.get("listen") in ("0.0.0.0", "::"):
         options["listen"] = found["listen"]

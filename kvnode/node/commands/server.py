@@ -147,6 +147,7 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
         if key in ("requirepass", "aclfile"):
             reason = "set password_file or acl_file in the node's config file, which it reloads"
             raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{key}') - {reason}")
+        key = setting if key.encode() not in settings and setting in CLUSTER_SETTINGS else key
         if key.encode() not in settings:
             raise CommandError(f"ERR Unknown option or number of arguments for CONFIG SET - '{key}'")
         if setting in (*CHANGEABLE, "cluster"):  # Redis spells its settings with hyphens.

@@ -102,6 +102,13 @@ def test_a_learner_is_removed_before_the_next_one_is_added(tools, action, reason
     assert "Added E as a learner" in tools.run(command)
 
 
+def test_the_start_command_has_no_flags_for_the_settings_in_the_log(tools):
+    tools.run("config set lease_reads 1 cache_databases 15")
+    assert "use `kvnode config set`" in tools.cluster.client("A").ask("CONFIG SET lease-reads 0")
+    command = tools.run(f"{ADD} --no-wait").partition("kvnode start")[2]
+    assert ("--join" in command, "--lease-reads" in command, "--cache" in command) == (True, False, False)
+
+
 def test_the_address_of_an_absent_learner_is_corrected(tools):
     assert "Once D votes, update the address lists" in tools.run("member add D=host:4000 --no-wait")
     advice = tools.refused(f"member add D=host:4000 {BRIEFLY}", code=1)
