@@ -13,6 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from urllib.parse import unquote_to_bytes
 
 from kvclient.advice import USE_TLS_OPTIONS, Problem
@@ -22,6 +23,12 @@ DEFAULT_PORT = 3000
 NODES_VARIABLE = "KVCLIENT_NODES"
 DB_VARIABLE = "KVCLIENT_DB"
 CLUSTER_VARIABLE = "KVNODE_CLUSTER"
+SINGLE_NODE_DATA = Path("kvnode-data/single")
+"""The default data directory of `kvnode start --port`."""
+SINGLE_NODE_ADVICE = (
+    "To use the single node whose data is in this directory, give its port, "
+    f"as in --node :6379 or {NODES_VARIABLE}=:6379"
+)
 
 INVISIBLE = "\ufeff\u200b"  # byte-order mark and zero-width space
 _QUOTES = {'"': '"', "'": "'", "“": "”", "‘": "’", "„": "“"}

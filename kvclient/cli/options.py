@@ -22,7 +22,16 @@ from kvclient.cli.terminal import echo, styled
 from kvclient.cli.words import did_you_mean
 from kvclient.client import KVClient
 from kvclient.errors import KVError, WrongCluster
-from kvclient.nodes import CLUSTER_VARIABLE, DB_VARIABLE, DEFAULT_NODES, NODES_VARIABLE, address_variables, clean
+from kvclient.nodes import (
+    CLUSTER_VARIABLE,
+    DB_VARIABLE,
+    DEFAULT_NODES,
+    NODES_VARIABLE,
+    SINGLE_NODE_ADVICE,
+    SINGLE_NODE_DATA,
+    address_variables,
+    clean,
+)
 from kvclient.redaction import HIDDEN, is_secret, without_urls
 from kvclient.wire import TIMEOUT_S_MAX, Timeouts
 
@@ -237,7 +246,8 @@ class Group(click.Group):
             if f"{DEFAULT_NODES[0]}: " in str(reason) and not (
                 ctx.ensure_object(Options).nodes or address_variables(os.environ)
             ):
-                reason = f"{reason}. If the nodes are elsewhere, pass --node or set {NODES_VARIABLE}."
+                elsewhere = f"If the nodes are elsewhere, pass --node or set {NODES_VARIABLE}"
+                reason = f"{reason}. {SINGLE_NODE_ADVICE if os.path.isdir(SINGLE_NODE_DATA) else elsewhere}."  # noqa: PTH112
             echo(styled(f"(error) {reason}", fg="red"), err=True)
             raise SystemExit(1) from None
 

@@ -80,9 +80,28 @@ def read(cluster: LiveCluster) -> Listing:
             continue
         for row in rows:
             name, value, source, conflict = (word.decode(errors="replace") for word in row[:4])
-            is_number = name in SETTINGS and isinstance(SETTINGS[name].default, int)
-            settings.setdefault(name, {})[id] = Setting(int(value) if is_number else value, source, conflict)
+            settings.setdefault(name, {})[id] = Setting(_typed(name, value), source, conflict)
     return Listing(settings, missing, has_leader=bool(view.named_leader))
+
+
+def values_of(cluster: LiveCluster, name: str) -> tuple[dict[str, int | str], str]:
+    """Return the value of any setting at each member that answers and knows it, and the leader's id or ""."""
+    view = cluster.look()[1]
+    spellings = name, name.replace("_", "-")  # Redis's spelling of the policy gives that of one database.
+    values: dict[str, int | str] = {}
+    for answer in view.up:
+        try:
+            reply = cluster.connector.execute(answer.address, command("CONFIG", "GET", *spellings), REQUEST_TIMEOUT_S)
+        except KVError as error:
+            raise Failure(f"{answer.id} did not report {name}: {error.reason}") from None
+        for word in spellings:
+            if (value := reply.get(os.fsencode(word))) is not None:
+                values.setdefault(answer.id, _typed(name, value.decode(errors="replace")))
+    return values, view.named_leader
+
+
+def _typed(name: str, value: str) -> int | str:
+    return int(value) if name in SETTINGS and isinstance(SETTINGS[name].default, int) else value
 
 
 def maxmemory_warnings(cluster: LiveCluster) -> list[str]:

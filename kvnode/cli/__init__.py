@@ -49,6 +49,15 @@ PACKAGES = {
     "security": ("init", "cert", "user"),
 }
 """The commands in each subpackage. A command's module and its function are named after it."""
+TOPICS = {
+    "Run nodes": ("start", "cluster", "redis-server"),
+    "Look at a cluster": ("status", "usage", "inspect-log", "verify"),
+    "Connect applications": ("client-config", "user", "config"),
+    "Back up, and undo mistakes": ("recover", "branch", "backup", "archive", "restore"),
+    "Deploy and maintain": ("init", "member", "upgrade", "transfer-leader", "cert", "kubernetes"),
+    "Rarely needed": ("checkpoint", "repair", "replace-member", "help"),
+}
+"""The headings of `kvnode --help`, with the common commands first."""
 
 
 class Commands(UserDict[str, Any]):
@@ -69,6 +78,12 @@ class Group(click.Group):
             sys.excepthook = lambda _, error, __: echo_error("".join(traceback.format_exception(error)).rstrip())
         with standard_streams("kvnode: "):
             return super().main(*args, **extra)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, self.commands))
+        for title, names in TOPICS.items():
+            with formatter.section(title):
+                formatter.write_dl([(f"{name:<{width}}", self.commands[name].get_short_help_str()) for name in names])
 
     def invoke(self, context: click.Context) -> Any:
         """Run the command. This is where errors become messages and exit codes."""

@@ -14,12 +14,10 @@ from types import FrameType
 from typing import NoReturn
 
 import click
-from click.decorators import FC
 
 from kvclient.cli.terminal import echo
 from kvnode.admin.errors import Failure
-from kvnode.config.cache_settings import CACHE_SETTINGS
-from kvnode.config.config import DEFAULT_CLUSTER, MIB, SETTINGS, WITHOUT_EFFECT
+from kvnode.config.config import DEFAULT_CLUSTER
 from kvnode.runtime.journal import with_priority
 
 FAILED = 1
@@ -95,51 +93,3 @@ cluster_option = click.option(
     help="Comma-separated list of all members, each as ID=host:port[/peerport]. The peer port defaults to the client "
     f"port plus 10000. [default: {DEFAULT_CLUSTER}]",
 )
-
-
-PLACEHOLDERS = {
-    "cluster_name": "NAME",
-    "gone_members": "IDS",
-    "http": "HOST:PORT",
-    "join": "ID",
-    "listen": "HOST",
-    "log_format": "FORMAT",
-    "log_level": "LEVEL",
-    "maxmemory": "BYTES",
-    "redeliver_keys": "PATTERNS",
-    "redeliver_extra_keys": "PATTERNS",
-    "redeliver_exempt_keys": "PATTERNS",
-    "sentinel_service_name": "NAME",
-    "tcp_keepalive": "SECONDS",
-    "timeout": "SECONDS",
-    "worker_user": "NAME",
-}
-
-
-def _placeholder(name: str) -> str:
-    """Return the word that stands for a setting's value in the help."""
-    if name in PLACEHOLDERS:
-        return PLACEHOLDERS[name]
-    if isinstance(SETTINGS[name].default, int):
-        return "BYTES" if "bytes" in name else "MS" if name.endswith("_ms") else "N"
-    return "FILE" if name.endswith("_file") else "MODE" if name.startswith("tls_") else "TEXT"
-
-
-def setting_options(command: FC) -> FC:
-    """Add an option for each setting that has a default. Values stay strings, because `load` validates them."""
-    for name, key in reversed(SETTINGS.items()):
-        summary = key.metadata["summary"]
-        text = f"{summary[0].upper()}{summary[1:]}."
-        if key.default != "":
-            text += f" [default: {describe_default(name, key.default)}]"
-        kind = _placeholder(name)
-        is_hidden = summary == WITHOUT_EFFECT or name in CACHE_SETTINGS
-        command = click.option("--" + name.replace("_", "-"), name, metavar=kind, help=text, hidden=is_hidden)(command)
-    return command
-
-
-def describe_default(name: str, value: object) -> str:
-    """Format a default value for display, such as 65536 bytes as 64KiB."""
-    if "bytes" not in name or not isinstance(value, int):
-        return str(value)
-    return f"{value // MIB}MiB" if value % MIB == 0 else f"{value // 1024}KiB"

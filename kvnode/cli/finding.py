@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from kvclient.nodes import NODES_VARIABLE
+from kvclient.nodes import NODES_VARIABLE, SINGLE_NODE_ADVICE, SINGLE_NODE_DATA
 from kvclient.tls import CA_VARIABLE
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.live_cluster import LiveCluster
@@ -17,7 +17,7 @@ from kvnode.admin.cluster.survey import Seed
 from kvnode.cli.common import cluster_option, config_option, warn
 from kvnode.cli.connecting import Connect, connection_options
 from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses, refuse_node_and_cluster
-from kvnode.config.config import load_members
+from kvnode.config.config import has_member_list, load_members
 
 members_option = node_option(
     "Discover the members through this node. If repeated, query only the given nodes. Without --cluster or --config, "
@@ -70,4 +70,16 @@ def _find_seeds(
         addresses = parse_addresses("--node" if nodes else NODES_VARIABLE, texts)
         return connect(texts), [Seed(str(address)) for address in addresses]
     connector, members = connect(()), load_members({"cluster": cluster}, os.environ, file, warn)
+    if not has_member_list({"cluster": cluster}, os.environ, file):
+        _mention_single_node()
     return connector, [Seed(member.client_address, member.id) for member in members]
+
+
+def _mention_single_node() -> None:
+    """Safety: The tool does not switch to that node, because a script may mean the local cluster while that is down."""
+    if os.path.isdir(SINGLE_NODE_DATA):  # noqa: PTH112 - It never raises.
+        from kvnode.admin.directory_info import find_holder
+        from kvnode.log.directory import LOCK
+
+        if find_holder(SINGLE_NODE_DATA / LOCK):
+            warn(f"this command uses the ports 3000 to 3002. {SINGLE_NODE_ADVICE}")

@@ -42,20 +42,21 @@ CLUSTER_SETTINGS: Final = (
 Safety: Elections, replication and replay read none of these limits, so no value makes a node refuse a record."""
 _MAY_DIFFER: Final = ("clients_max", "cluster_version_max", "log_level", "maxmemory")
 """These depend on the machine or are set on one member on purpose, so the digest omits them."""
-_HINTS: Final = {**REDIS_SETTING_HINTS, "notify_keyspace_events": "CONFIG SET stores it for the whole cluster"}
+NOTIFICATIONS: Final = "notify_keyspace_events"
+"""`kvnode config` changes this like a cluster setting. The store reads it, so it is no field of Config."""
 
 
 def parse_name(text: str) -> str:
     """Return the name of a cluster setting. Raises ValueError."""
     name = text.lower().replace("-", "_")
-    if name in CLUSTER_SETTINGS:
+    if name in (*CLUSTER_SETTINGS, NOTIFICATIONS):
         return name
     if name in SETTINGS and SETTINGS[name].metadata["summary"] == WITHOUT_EFFECT:
         raise ValueError(f"{name} is obsolete and has no effect")
     if name in (*SETTINGS, "id", "data", "cluster"):
         raise ValueError(f"{name} is local to each node; change it in the node's config file")
-    near = difflib.get_close_matches(name, CLUSTER_SETTINGS, n=1)
-    hint = _HINTS.get(name) or (f"did you mean {near[0]}?" if near else "see `kvnode config list`")
+    near = difflib.get_close_matches(name, (*CLUSTER_SETTINGS, NOTIFICATIONS), n=1)
+    hint = REDIS_SETTING_HINTS.get(name) or (f"did you mean {near[0]}?" if near else "see `kvnode config list`")
     raise ValueError(f"{text!r} is not a cluster setting; {hint}")
 
 
@@ -160,6 +161,8 @@ def info_fields(config: Config) -> Iterator[tuple[str, object]]:
     """The digest omits defaults, so that a release with more settings has the same one."""
     layers = config.layers
     values = {name: getattr(config, name) for name in CLUSTER_SETTINGS if name not in _MAY_DIFFER}
+    if source_of(config, "http_key_names") == "local":  # It concerns only this node's port, as in a practice cluster.
+        del values["http_key_names"]
     changed = sorted(item for item in values.items() if item[1] != SETTINGS[item[0]].default)
     yield "cluster_settings", ",".join(sorted(layers.cluster))
     yield "settings_overridden", ",".join(sorted(name for name in layers.overrides if name in CLUSTER_SETTINGS))

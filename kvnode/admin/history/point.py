@@ -1,4 +1,4 @@
-"""The point in a history that the operator asks for. cli/data/points.py parses it, and places.py reads it."""
+"""The point in a history that the operator asks for. cli/points.py parses it, and places.py reads it."""
 
 from __future__ import annotations
 

@@ -37,6 +37,7 @@ from kvnode.cli.common import INTERRUPTED, cluster_option, config_option, exit_o
 from kvnode.config.config import (
     LOG_LEVELS,
     PASSWORD_VARIABLE,
+    Config,
     Member,
     has_member_list,
     load,
@@ -44,7 +45,7 @@ from kvnode.config.config import (
     parse_http,
     without_ignored,
 )
-from kvnode.config.members import Address
+from kvnode.config.members import Address, is_loopback, parse_address
 from kvnode.local.free_ports import choose_http_addresses, on_free_ports
 from kvnode.local.nodes import STOP_SECONDS_MAX, NodeProcess, stop_all
 from kvnode.local.readiness import ExitedError, wait_until_ready
@@ -158,6 +159,8 @@ def cluster(
         arguments += ["--config", str(file)]
     if log_level is not None:
         arguments += ["--log-level", log_level]
+    if shell and _may_show_names(first_http, access, load(options | {"id": members[0].id}, os.environ, file)):
+        arguments += ["--http-key-names", "1"]
     if not shell and sys.stdout.isatty():  # The nodes write to pipes, so they cannot detect the terminal.
         arguments += ["--log-format", "text"]
     nodes: list[Node] = []
@@ -241,6 +244,13 @@ def _first_http_address(option: str | None, options: dict[str, object], file: Pa
         return parse_http(option)
     except ValueError as error:
         raise Refusal(f"--http: {error}") from None
+
+
+def _may_show_names(http: str, access: ClusterAccess, config: Config) -> bool:
+    """Whether only this machine can open the live page, where anybody can read the keys without a password anyway."""
+    is_open = access.connector.is_anonymous and not config.acl_file and "--acl-file" not in access.node_arguments
+    is_local = bool(http) and is_loopback(parse_address(http).host)
+    return is_open and is_local and "http_key_names" not in config.layers.given
 
 
 def _check(members: Sequence[Member], data: Path, options: dict[str, object], file: Path | None) -> None:

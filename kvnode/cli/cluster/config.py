@@ -1,7 +1,8 @@
-"""`kvnode config`: change and list the settings of a running cluster."""
+"""`kvnode config`: show and change the settings of a running cluster."""
 
 from __future__ import annotations
 
+import difflib
 import json
 import re
 from collections.abc import Mapping, Sequence
@@ -15,7 +16,9 @@ from kvclient.cli.terminal import aligned, echo
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.cli.common import interruptible, warn
 from kvnode.cli.finding import cluster_options, find_cluster
+from kvnode.config.layers import NOTIFICATIONS
 from kvnode.config.parsing import GIB, KIB, MIB, SIZES, clean, units_of
+from kvnode.config.settings import SETTINGS
 from kvnode.diagnosis.jobs import DRAINING
 
 if TYPE_CHECKING:
@@ -28,7 +31,7 @@ yes_option = click.option(
 )
 
 
-@click.group(short_help="Change and list the settings of the whole cluster.")
+@click.group(short_help="Show and change the settings of the whole cluster.")
 def config() -> None:
     """Change limits, timeouts and client-facing switches for all members, without a restart.
 
@@ -42,6 +45,34 @@ def config() -> None:
       2    invalid usage, name or value, or access was denied
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
+
+
+@config.command(short_help="Print the value of a setting.")
+@click.argument("name")
+@cluster_options
+def get(name: str, **options: Any) -> None:
+    """Print the value in effect, as in `kvnode config get maxmemory`. The setting may also be a node's own.
+
+    If the members differ, this prints the leader's value, and warns of the others."""
+    name = _name(name)
+    with interruptible("nothing was changed"):
+        from kvnode.admin.cluster_config import values_of
+
+        values, leader = values_of(find_cluster(timeout=0, **options), name)
+    if not values:
+        near = difflib.get_close_matches(name, [*SETTINGS, NOTIFICATIONS], n=1)
+        hint = f"did you mean {near[0]}?" if near and near != [name] else "see `kvnode config list`"
+        raise Refusal(f"no member reports a setting {name!r}; {hint}")
+    texts = {id: _text(name, value) for id, value in values.items()}
+    if len(set(texts.values())) > 1:
+        difference = "the members differ: " + ", ".join(f"{id} has {text}" for id, text in sorted(texts.items()))
+        if leader not in values:
+            raise Failure(f"there is no leader, and {difference}")
+        warn(difference)
+    elif leader not in values:
+        warn("there is no leader, so this value may be out of date")
+    value = values.get(leader, next(iter(values.values())))
+    echo("" if value == "" else _text(name, value))
 
 
 @config.command("set", short_help="Change settings for good.")

@@ -17,7 +17,8 @@ import click
 
 from kvclient.cli.terminal import echo
 from kvnode.admin.errors import Refusal
-from kvnode.cli.common import cluster_option, config_option, echo_error, ignore_sighup_as_service, setting_options, warn
+from kvnode.cli.common import cluster_option, config_option, echo_error, ignore_sighup_as_service, warn
+from kvnode.cli.setting_options import CommandWithSettings, setting_options
 from kvnode.config import single_node
 from kvnode.config.config import Config, config_file, load
 from kvnode.config.redis_conf import RedisConfError
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from kvnode.runtime.serve import OnServing
 
 
-@click.command(short_help="Run one node.")
+@click.command(cls=CommandWithSettings, short_help="Run one node.")
 @click.option("--port", metavar="PORT[/PEERPORT]", help="Run a single node on this loopback port, and print its URL.")
 @click.option(
     "--id", "id", metavar="ID", help="This node's member id, one of those in --cluster. Required without --port."

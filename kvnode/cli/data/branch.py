@@ -20,6 +20,7 @@ from kvnode.admin.paths import path_of
 from kvnode.cli.common import exit_on_signal, interruptible, warn
 from kvnode.cli.connecting import Connect, current_system
 from kvnode.cli.finding import cluster_options, find_addresses
+from kvnode.cli.points import parse_point_or_age, until_options
 from kvnode.cli.progress import REPORTER
 from kvnode.config.members import Member
 from kvnode.config.parsing import clean
@@ -51,8 +52,7 @@ class _WithCommand(click.Command):
 
 @click.command(cls=_WithCommand, short_help="Serve a copy of the data of any retained moment.")
 @click.argument("source", required=False)
-@click.option("--until-seq", type=click.IntRange(1), metavar="SEQ", help="Serve the data as it was after this entry.")
-@click.option("--until-time", metavar="TIME", help="Serve the data as it was at this time (default zone: UTC).")
+@until_options("Serve the data as it was after this entry.", "Serve the data as it was at this time.")
 @click.option("--port", type=click.IntRange(1, 65535), metavar="PORT", help="Loopback port (default: a free one).")
 @click.option("--data", metavar="DIR", help="Keep the branch in this new directory (default: delete it on exit).")
 @click.option("--shift-expiry", is_flag=True, help="Give keys and hash fields the TTLs that they had at that moment.")
@@ -99,7 +99,6 @@ def branch(
     from kvnode.admin.branch.folder import start_command, temporary_folder
     from kvnode.admin.branch.snapshot import Production
     from kvnode.cli.data.branch_report import describe_branch, describe_databases
-    from kvnode.cli.data.points import parse_point_or_age
     from kvnode.local.branch import choose_ports, database_of
 
     _check_options(source, data, names_cluster=bool(nodes or cluster or file))

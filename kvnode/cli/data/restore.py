@@ -21,6 +21,7 @@ from kvnode.cli.common import ask_on_terminal, cluster_option, config_option, in
 from kvnode.cli.connecting import Connect, connection_options
 from kvnode.cli.finding import sourced_root
 from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses
+from kvnode.cli.points import parse_point, until_options
 from kvnode.cli.progress import REPORTER, Bar
 from kvnode.config import single_node
 from kvnode.config.config import Config, config_file, load, load_members
@@ -37,8 +38,7 @@ Options = Mapping[str, str | None]
 
 @click.command(short_help="Restore a cluster from a backup, or recover from a lost quorum.")
 @click.argument("sources", nargs=-1, metavar="[ARCHIVE|FILE|COPY]…")
-@click.option("--until-seq", type=click.IntRange(1), metavar="SEQ", help="Restore up to and including this entry.")
-@click.option("--until-time", metavar="TIME", help="Restore up to this time (default zone: UTC).")
+@until_options("Restore up to and including this entry.", "Restore up to this time.")
 @click.option("--survivors", metavar="IDS", help="After a lost quorum, restore these members from their newest log.")
 @click.option("--members", metavar="IDS", help="Restore only these members, such as A,B, and drop the others.")
 @click.option("--other-cluster", is_flag=True, help="Accept a source that comes from another cluster.")
@@ -96,9 +96,9 @@ def restore(
     most up-to-date one is used. To load a dump.rdb of Redis or Valkey, use `kvclient import` instead.
 
     For point-in-time recovery, use --until-seq or --until-time; a backup must have been taken with --with-log. The
-    command prints the first entry left out, so check that it is the one you expect. TIME is ISO 8601 (2026-12-25
-    10:06+01:00), @SECONDS of Unix time, or a timestamp from `date`, systemd or a Redis log. To bring
-    keys back without stopping the cluster, use `kvnode recover` instead.
+    command prints the first entry left out, so check that it is the one you expect. To repeat a restore that
+    had an age, give the time that it has printed. To bring keys back without stopping the cluster, use `kvnode recover`
+    instead.
 
     In any other cluster, restore a quorum of the members into empty directories, from the same sources and under a name
     that they have never used. List the members in --cluster, and start the others empty and without --join.
@@ -121,7 +121,6 @@ def restore(
     from kvnode.admin.history.places import LocalPlace
     from kvnode.admin.restore.restore import RestoreRequest, refuse_import_files, writing
     from kvnode.admin.restore.restore_file import NAME, is_restore_file
-    from kvnode.cli.data.points import parse_point
     from kvnode.cli.places import place_of
 
     if survivors is not None and members is not None:

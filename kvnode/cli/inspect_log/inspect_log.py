@@ -6,21 +6,29 @@ import re
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
 from kvnode.admin.errors import Failure, Refusal
-from kvnode.admin.formatting import count
+from kvnode.admin.formatting import count, moment
 from kvnode.cli.common import INTERRUPTED
+from kvnode.cli.points import TIME_FORMS, Seq, parse_time
+from kvnode.cli.progress import REPORTER
 
+if TYPE_CHECKING:
+    from kvnode.admin.history.places import Archive, LocalPlace
+
+_VIEWS = ("--records", "--segments", "--follow")
+_RANGES = ("--from-seq", "--until-seq", "--last", "--verb", "--term")
 EXCLUDED = {
-    "--diff": ("--records", "--segments", "--follow", "--from", "--to", "--last", "--key", "--verb", "--term"),
+    "--diff": (*_VIEWS, *_RANGES, "--key"),
     "--segments": ("--records", "--follow", "--key", "--verb", "--term"),
     "--from-time": ("--diff", "--segments", "--state-at"),
-    "--to-time": ("--diff", "--segments", "--state-at"),
+    "--until-time": ("--diff", "--segments", "--state-at"),
     "--db": ("--diff", "--segments"),
-    "--last": ("--from",),
-    "--state-at": ("--diff", "--segments", "--records", "--follow", "--from", "--to", "--last", "--verb", "--term"),
+    "--last": ("--from-seq",),
+    "--state-at": ("--diff", *_VIEWS, *_RANGES),
 }
 
 
@@ -58,22 +66,17 @@ def database(text: str) -> int:
     return int(text)
 
 
-def timestamp(text: str) -> int:
-    """Parse a time as `kvnode restore --until-time` does."""
-    from kvnode.cli.timestamps import parse_moment
-
-    try:
-        return parse_moment(text)
-    except ValueError as error:
-        raise click.BadParameter(str(error)) from None
+def seq_or_time(text: str) -> int | str:
+    """Return a number as a seq, and any other text unchanged."""
+    return Seq(0).convert(text, None, None) if re.fullmatch(r"\s*[-+]?[0-9,]+\s*", text) else text
 
 
 @click.command("inspect-log", short_help="Show the log in a data directory, a backup or an archive.")
 @click.argument("data", type=click.Path(readable=False), nargs=-1, required=True, metavar="DATA")
-@click.option("--from", "from_seq", type=click.IntRange(1), metavar="SEQ", help="First entry to show.")
-@click.option("--to", "to_seq", type=click.IntRange(1), metavar="SEQ", help="Last entry to show.")
-@click.option("--from-time", type=timestamp, metavar="TIME", help="Only entries from this time on (default zone: UTC).")
-@click.option("--to-time", type=timestamp, metavar="TIME", help="Only entries up to this time.")
+@click.option("--from-seq", "--from", "from_seq", type=Seq(1), metavar="SEQ", help="First entry to show.")
+@click.option("--until-seq", "--to", "to_seq", type=Seq(1), metavar="SEQ", help="Last entry to show.")
+@click.option("--from-time", metavar="TIME", help=f"Only entries from this time on. {TIME_FORMS}")
+@click.option("--until-time", "--to-time", "to_time", metavar="TIME", help="Only entries up to this time.")
 @click.option("--last", type=click.IntRange(1), metavar="N", help="Only the last N entries of the log.")
 @click.option(
     "--key",
@@ -91,17 +94,17 @@ def timestamp(text: str) -> int:
 @click.option("--diff", is_flag=True, help="Compare two logs and show where they diverge.")
 @click.option(
     "--state-at",
-    type=click.IntRange(0),
-    metavar="SEQ",
-    help="Show all keys and their values after this entry, or with --verb members, the members.",
+    type=seq_or_time,
+    metavar="SEQ|TIME",
+    help="Show all keys and their values after this entry or at this time, or with --verb members, the members.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def inspect_log(
     data: tuple[str, ...],
     from_seq: int | None,
     to_seq: int | None,
-    from_time: int | None,
-    to_time: int | None,
+    from_time: str | None,
+    to_time: str | None,
     last: int | None,
     key: bytes | None,
     db: int | None,
@@ -111,7 +114,7 @@ def inspect_log(
     records: bool,
     segments: bool,
     diff: bool,
-    state_at: int | None,
+    state_at: int | str | None,
     as_json: bool,
 ) -> None:
     """Show the log (WAL) in DATA, one entry per line.
@@ -142,9 +145,9 @@ def inspect_log(
       2    invalid usage, or DATA is not a readable log
       130  interrupted by Ctrl-C
     """
-    given = {"--from": from_seq, "--to": to_seq, "--last": last, "--key": key, "--verb": verbs, "--term": term}
-    given |= {"--follow": follow, "--records": records, "--segments": segments, "--diff": diff}
-    given |= {"--state-at": state_at, "--from-time": from_time, "--to-time": to_time, "--db": db}
+    given = {"--from-seq": from_seq, "--until-seq": to_seq, "--last": last, "--key": key, "--verb": verbs}
+    given |= {"--term": term, "--follow": follow, "--records": records, "--segments": segments, "--diff": diff}
+    given |= {"--state-at": state_at, "--from-time": from_time, "--until-time": to_time, "--db": db}
     names = {name for name, value in given.items() if value is not None and value is not False and value != ()}
     only_members = state_at is not None and verbs == ("MEMBERS",) and key is None and db is None
     if only_members:
@@ -155,9 +158,11 @@ def inspect_log(
     if len(data) != (2 if diff else 1):
         raise Refusal("--diff needs two DATA arguments" if diff else "expected one DATA argument, or two with --diff")
     if from_seq and to_seq and from_seq > to_seq:
-        raise Refusal(f"--from {from_seq} is greater than --to {to_seq}")
-    if from_time is not None and to_time is not None and from_time > to_time:
-        raise Refusal("--from-time is later than --to-time")
+        raise Refusal(f"--from-seq {from_seq} is greater than --until-seq {to_seq}")
+    from_ms = None if from_time is None else parse_time("--from-time", from_time)
+    to_ms = None if to_time is None else parse_time("--until-time", to_time)
+    if from_ms is not None and to_ms is not None and from_ms > to_ms:
+        raise Refusal("--from-time is later than --until-time")
     from kvnode.admin.history.places import LocalPlace
     from kvnode.cli.inspect_log.archive_view import show_archive
     from kvnode.cli.inspect_log.diff_view import show_diff
@@ -171,7 +176,7 @@ def inspect_log(
 
     def choose(last_seq: Callable[[], int]) -> Choice:
         first_seq = from_seq if last is None else max(1, last_seq() - last + 1)
-        return Choice(first_seq, to_seq, term, frozenset(verbs), key, from_time, to_time, db)
+        return Choice(first_seq, to_seq, term, frozenset(verbs), key, from_ms, to_ms, db)
 
     try:
         place, *_ = places = [place_of(text, Path) for text in data]
@@ -180,6 +185,8 @@ def inspect_log(
             raise Refusal(f"{min(unfit)} needs a data directory; `kvnode verify` summarizes an archive")
         if diff:
             sys.exit(show_diff(*paths, as_json=as_json))
+        if isinstance(state_at, str):
+            state_at = _seq_at(place, parse_time("--state-at", state_at))
         if state_at is not None:
             path = place.path if isinstance(place, LocalPlace) else place.reader.download(state_at)
             show_state(path, state_at, key, db, as_json=as_json, only_members=only_members)
@@ -204,3 +211,16 @@ def inspect_log(
         sys.exit(INTERRUPTED)
     if damaged:
         raise Failure(f"the log has {count(damaged, 'corrupt range')}; run `kvnode verify` for details")
+
+
+def _seq_at(place: LocalPlace | Archive, time_ms: int) -> int:
+    from kvnode.admin.history.places import LocalPlace
+    from kvnode.admin.history.restore_point import seq_at, seq_in_archive
+    from kvnode.log.record import SEQ_MAX
+
+    if isinstance(place, LocalPlace):
+        seq = seq_at(place.path, time_ms, SEQ_MAX, REPORTER)
+    else:
+        seq = seq_in_archive(place.reader, time_ms, SEQ_MAX)
+    REPORTER.note(f"--state-at is read as {moment(time_ms)}, which is seq {seq}; a time without a zone is UTC")
+    return seq

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
+from typing import Final
 
 from kvnode import log_events
 from kvnode.access.rules import AclError, parse_cluster_user
@@ -18,8 +19,20 @@ from kvnode.node.read_barriers import NO_BARRIER, ReadBarrier, ReadBarriers
 from kvnode.node.sessions.logins import credentials_in
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
+from kvnode.node.sessions.unavailable import INTRODUCTION
 from kvnode.store.execution.arguments import printable
 from kvnode.store.setting_names import USER
+
+NO_QUORUM: Final = (
+    "CLUSTERDOWN this node has no quorum, so it cannot check a cluster user's password; "
+    "log in as a local user, such as admin (source operator/env.sh)"
+)
+
+
+def _is_own_greeting(session: Session) -> bool:
+    """Whether kvclient or a tool is logging in. It sends nothing else until it has the reply, and shows an error."""
+    unchecked = session.input.unchecked
+    return credentials_in(unchecked[0].next_command) is not None and unchecked[-1].commands[-1] == INTRODUCTION
 
 
 class Wait:
@@ -160,7 +173,12 @@ class ClusterUsers:
             if batch.position + 1 < len(batch.commands):
                 session.input.unchecked.insert(1, batch.split(batch.position + 1))
             self._resume(session, 1)
-        elif waited_ms < config.request_timeout_ms or session.batches:  # Closing would drop those earlier commands.
+        elif session.batches:  # Closing would drop those earlier commands.
+            return False
+        elif self._sessions.deadlines.is_cut_off and _is_own_greeting(session) and not self._is_throttled(session):
+            batch.replace_next(Refused(NO_QUORUM))
+            self._resume(session, 0)
+        elif waited_ms < config.request_timeout_ms:
             return False
         elif self._is_throttled(session):
             batch.replace_next(Refused(f"ERR {TOO_MANY_GUESSES}"))

@@ -18,7 +18,8 @@ from kvnode.node.commands.host import WORDS_MAX, Host, NodeHost
 from kvnode.node.monitoring import info
 from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Reply
-from kvnode.store.commands.settings import CLUSTER_SET
+from kvnode.store import events
+from kvnode.store.commands.settings import CLUSTER_SET, checked_classes
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import printable
 from kvnode.store.execution.spec import Command, command
@@ -44,10 +45,13 @@ NEEDED_VERSIONS: Final = {
 def config_origins(host: NodeHost, session: Session, args: Command) -> Reply:
     config = host.node.config
     values, ignored = info.settings(config), config.layers.ignored
-    return [
-        [name, values[name.encode()], layers.source_of(config, name), ignored.get(name, "")]
-        for name in sorted(layers.CLUSTER_SETTINGS)
-    ]
+    rows: dict[str, list[Reply]] = {
+        name: [values[name.encode()], layers.source_of(config, name), ignored.get(name, "")]
+        for name in layers.CLUSTER_SETTINGS
+    }
+    classes = host.node.settings.values.get(events.SETTING, b"")
+    rows[layers.NOTIFICATIONS] = [classes, "cluster" if classes else "default", ""]
+    return [[name, *rows[name]] for name in sorted(rows)]
 
 
 @command("UPGRADE", "session no_multi", "Make this leader raise the cluster version now, despite cluster_version_max")
@@ -130,10 +134,13 @@ def parse_pairs(words: Command, subcommand: str) -> dict[str, str]:
             texts[name] = value.decode()
         except UnicodeDecodeError:
             raise CommandError(f"ERR {name}: the value is not UTF-8") from None
+    classes = texts.pop(layers.NOTIFICATIONS, None)
     try:
         values = layers.parse_values(texts)
     except ConfigError as error:
         raise CommandError(f"ERR {'; '.join(error.faults)}") from None
+    if classes is not None:
+        values[layers.NOTIFICATIONS] = checked_classes(classes.encode()).decode()
     return {name: str(value) for name, value in values.items()}
 
 
@@ -178,8 +185,10 @@ def _log(store: Evaluation, changes: Mapping[str, str | None]) -> Reply:
     store.setting(b"")  # A refusal that depends on uncommitted settings must wait for their commit.
     before = config_in(store.keyspace.settings)
     after = {name: value for name, value in {**before, **changes}.items() if value is not None}
+    after.pop(layers.NOTIFICATIONS, None)
     if reason := store.host.why_not_settings(before, after):
         raise CommandError(f"ERR {reason}")
     for name, value in changes.items():
-        store.apply(config_entry(name, value))
+        is_classes = name == layers.NOTIFICATIONS
+        store.apply(("SETTING", events.SETTING, (value or "").encode()) if is_classes else config_entry(name, value))
     return OK

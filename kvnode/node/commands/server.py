@@ -31,7 +31,8 @@ _BACKUP: Final = [b"BACKUP", b"LOG", b"0", b"0"]
 """INFO says whether this is allowed, because a denied attempt before each backup would raise an alert."""
 _PAUSE_COMMANDS: Final = {"CLIENT|PAUSE": pause.PAUSE, "CLIENT|UNPAUSE": pause.UNPAUSE}
 _ALONE: Final = "it applies to the whole cluster, so set it with a CONFIG SET of its own"
-_POLICY: Final = (b"maxmemory-policy", b"maxmemory_policy")
+_MEMORY_RULES: Final = (b"maxmemory", b"maxmemory-policy", b"maxmemory_policy")
+"""Only the leader applies these, so CONFIG SET stores them for the whole cluster."""
 
 
 def names_cluster_setting(name: str, args: Command) -> bool:
@@ -46,12 +47,21 @@ def names_cluster_setting(name: str, args: Command) -> bool:
     return any(word.startswith(b"notify") and Subject(events.SETTING).matches(word) for word in words)
 
 
-def sets_policy(name: str, args: Command) -> bool:
-    return name == "CONFIG|SET" and len(args) == 4 and keyword(args[2]).lower() in _POLICY
+def sets_memory_rule(name: str, args: Command) -> bool:
+    return name == "CONFIG|SET" and len(args) == 4 and keyword(args[2]).lower() in _MEMORY_RULES
 
 
-def gets_policy(name: str, args: Command) -> bool:
-    return name == "CONFIG|GET" and any(keyword(word).lower() in _POLICY for word in args[2:WORDS_MAX])
+def gets_memory_rule(name: str, args: Command) -> bool:
+    return name == "CONFIG|GET" and any(keyword(word).lower() in _MEMORY_RULES for word in args[2:WORDS_MAX])
+
+
+def _is_valid_rule(version: int, name: bytes, value: bytes) -> bool:
+    """Whether the log can hold this value. The handler reports any other in Redis's words."""
+    if name != b"maxmemory":
+        return version >= versions.EVICTION and printable(value).lower() in POLICIES
+    with suppress(ConfigError):
+        return version >= versions.CLUSTER_CONFIG and bool(parse_values({"maxmemory": printable(value)}))
+    return False
 
 
 def _has_all_rights(session: Session) -> bool:
@@ -62,10 +72,10 @@ def replicated(host: NodeHost, session: Session, name: str, args: Command) -> Co
     """Return the internal command that reads or changes a cluster setting, or None if this node answers alone.
 
     Safety: The read is linearizable. Libraries add their classes to its reply and write that back."""
-    if sets_policy(name, args) and printable(args[3]).lower() in POLICIES:
-        # Safety: A policy deletes other users' keys, so it needs the rights of CONFIG CLUSTERSET.
-        is_logged = _has_all_rights(session) and host.store.keyspace.version >= versions.EVICTION
-        return [cluster_settings.CLUSTER_SET, *args[2:]] if is_logged else None
+    if sets_memory_rule(name, args):
+        # Safety: Both can delete other users' keys, so they need the rights of CONFIG CLUSTERSET.
+        is_valid = _is_valid_rule(host.store.keyspace.version, args[2].lower(), args[3])
+        return [cluster_settings.CLUSTER_SET, *args[2:]] if is_valid and _has_all_rights(session) else None
     if not names_cluster_setting(name, args) or host.store.keyspace.version < versions.SETTINGS:
         return None
     if name in _PAUSE_COMMANDS:
@@ -112,7 +122,7 @@ def _matching(host: Host, session: Session, args: Command) -> dict[bytes, bytes]
 @command(
     "CONFIG|SET parameter value [parameter value ...]",
     "session loading",
-    "Change settings on this node until it restarts, or notify-keyspace-events or maxmemory-policy for the cluster",
+    "Change settings on this node until it restarts, or notifications and the memory limit and policy for the cluster",
 )
 def config_set(host: Host, session: Session, args: Command) -> Reply:
     """An immutable setting is accepted only if the new value equals its current value.
@@ -168,6 +178,8 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
             wanted["log_level"] = str(new_fields.pop("log_level"))
         if "maxmemory" in wanted and not _has_all_rights(session):
             _check_not_lowered(config, parse_values(wanted)["maxmemory"])
+        if "maxmemory" in wanted:
+            _check_has_effect(host, parse_values(wanted)["maxmemory"])
         override(config, wanted)
     except ConfigError as error:
         raise CommandError(f"ERR CONFIG SET failed - {'; '.join(error.faults)}") from None
@@ -182,6 +194,18 @@ def _check_not_lowered(config: Config, maxmemory: int) -> None:
     may_have_cache = not config.layers.has_read_log or CacheRules(config.layers.cluster).is_declared
     if may_have_cache and maxmemory and not 0 < config.maxmemory <= maxmemory:
         raise CommandError("NOPERM a lower maxmemory evicts the cache of all users, so it needs a user with all rights")
+
+
+def _check_has_effect(host: Host, maxmemory: int) -> None:
+    """Refuse a limit that only a follower would get. Below cluster version 4, each node must get its own."""
+    if not isinstance(host, NodeHost) or host.store.keyspace.version < versions.CLUSTER_CONFIG:
+        return
+    if host.node.raft.leading is None and maxmemory != host.node.config.maxmemory:
+        raise CommandError(
+            "ERR CONFIG SET failed (possibly related to argument 'maxmemory') - only the leader's limit applies, and "
+            "this node is not the leader. As a user with all rights, send a CONFIG SET of its own, or run "
+            f"`kvnode config set maxmemory {maxmemory}B`"
+        )
 
 
 def _why_not_policy(host: Host, session: Session, args: Command, policy: str) -> CommandError:

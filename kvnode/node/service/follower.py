@@ -16,7 +16,7 @@ from typing import Final
 from kvnode import versions
 from kvnode.net.refused import Refused
 from kvnode.node.commands.scripts import replicated
-from kvnode.node.commands.server import gets_policy, names_cluster_setting, sets_policy
+from kvnode.node.commands.server import gets_memory_rule, names_cluster_setting, sets_memory_rule
 from kvnode.node.context import NodeContext
 from kvnode.node.forwarding.sender import FORWARD_BYTES_MAX, ForwardSender
 from kvnode.node.peers.peers import Peers
@@ -105,10 +105,11 @@ class FollowerService:
             if (
                 may_wait
                 and not is_version_known
-                and (names_cluster_setting(spec.name, command) or sets_policy(spec.name, command))
+                and (names_cluster_setting(spec.name, command) or sets_memory_rule(spec.name, command))
             ):
                 return False
-            if may_wait and self._node.applier.applied_seq < session.last_write_seq and gets_policy(spec.name, command):
+            is_behind = self._node.applier.applied_seq < session.last_write_seq
+            if may_wait and is_behind and gets_memory_rule(spec.name, command):
                 return False  # The connection may have just set it.
             if may_wait and spec.waits_for_election and host.status.expects_leader():
                 return False

@@ -14,6 +14,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.node.cluster.cluster_time import ClusterTime
+from kvnode.node.commands.server import gets_memory_rule
 from kvnode.node.context import NodeContext
 from kvnode.node.service.active_expiry import ActiveExpiry
 from kvnode.node.service.batches import Batches
@@ -179,6 +180,8 @@ class LeaderService:
         if spec.controls_transaction:
             return self._common.transactions.run(session, batch)
         if spec.is_local:
+            if session.pending_replies and gets_memory_rule(spec.name, command):
+                return False  # The connection may have just set it, which takes effect with the commit.
             if self._common.commands.run(session, batch, spec):
                 return True
             self._sessions.wait(session)

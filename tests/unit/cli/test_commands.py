@@ -12,11 +12,13 @@ import pytest
 from click.testing import CliRunner
 
 from kvnode import __version__
+from kvnode.cli import TOPICS as COMMAND_TOPICS
 from kvnode.cli import main
-from kvnode.cli.common import describe_default
+from kvnode.cli.setting_options import describe_default
 from kvnode.config.cache_settings import CACHE_SETTINGS
 from kvnode.config.config import CHANGEABLE, SETTINGS, WITHOUT_EFFECT
 from kvnode.config.layers import CLUSTER_SETTINGS
+from kvnode.config.topics import TOPICS
 
 DOCS = Path(__file__).parents[3] / "docs"
 DOCUMENT = "".join(path.read_text("utf-8") for path in sorted(DOCS.glob("*/*.md")))
@@ -40,6 +42,18 @@ def test_every_command_and_option_has_help_and_is_documented(path: str, command:
 
 
 USED = [name for name, key in SETTINGS.items() if key.metadata["summary"] != WITHOUT_EFFECT]
+
+
+def test_each_command_and_each_setting_has_one_topic() -> None:
+    assert sorted(name for names in COMMAND_TOPICS.values() for name in names) == sorted(main.commands)
+    assert sorted(name for names in TOPICS.values() for name in names) == sorted(USED)
+
+
+def test_the_help_of_start_describes_rare_settings_only_on_request() -> None:
+    short, full = (CliRunner().invoke(main, ["start", flag]).output for flag in ("--help", "--help-all"))
+    assert len(short.splitlines()) < 90
+    assert "--heartbeat-ms MS" not in short
+    assert "--heartbeat-ms MS" in full
 
 
 def test_obsolete_settings_are_accepted_but_hidden() -> None:

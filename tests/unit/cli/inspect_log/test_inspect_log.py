@@ -197,8 +197,8 @@ def test_a_log_that_ends_before_its_mark_is_corrupt(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (("--from", 4, "--to", 3), "--from 4 is greater than --to 3"),
-        (("--last", 2, "--from", 1), "--last and --from are mutually exclusive"),
+        (("--from", 4, "--to", 3), "--from-seq 4 is greater than --until-seq 3"),
+        (("--last", 2, "--from", 1), "--last and --from-seq are mutually exclusive"),
         (("--segments", "--records"), "--segments and --records are mutually exclusive"),
         (("--segments", "--key", ""), "--segments and --key are mutually exclusive"),
         (("--diff", "--follow"), "--diff and --follow are mutually exclusive"),
@@ -228,7 +228,7 @@ def test_conflicting_options_are_refused_in_one_line(
 def test_an_invalid_option_value_is_refused(tmp_path: Path, option: str, value: str, message: str) -> None:
     result = inspect(make(tmp_path / "A"), option, value)
     assert (result.exit_code, result.stdout) == (2, "")
-    assert f"Invalid value for '{option}': {message}" in result.stderr
+    assert f"'{option}': {message}" in result.stderr
 
 
 def test_a_path_that_is_not_a_log_is_refused_in_one_line(tmp_path: Path) -> None:

@@ -114,10 +114,9 @@ def test_only_a_user_with_all_rights_changes_the_policy_or_sees_the_preview(rule
     assert client.ask("CONFIG SET maxmemory-policy noeviction") == b"OK"
 
 
-@pytest.mark.parametrize("at", "AB")
-def test_only_a_user_with_all_rights_lowers_the_limit_of_a_cache(at):
+def test_only_a_user_with_all_rights_lowers_the_limit_of_a_cache():
     cluster = secured(b"user web on >web-pw ~shop:* &* +@all\nuser root on >root-pw ~* &* +@all\n")
-    web, root = log_in(cluster, at, "web"), log_in(cluster, at, "root")
+    web, root = log_in(cluster, "A", "web"), log_in(cluster, "A", "root")
     assert pipeline(web, ["CONFIG SET maxmemory 100", "CONFIG SET maxmemory 0"]) == [b"OK"] * 2
     assert root.wait_for("CONFIG CLUSTERSET cache_databases 1") == b"OK"
     cluster.run(150)

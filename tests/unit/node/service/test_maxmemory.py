@@ -7,6 +7,7 @@ from kvclient.errors import NotApplied, from_reply
 from kvnode.config.config import MIB, ConfigError, load
 from tests.support.cli.views import view_of
 from tests.support.node.clients import info_fields, script
+from tests.support.node.secured import log_in, secured
 from tests.support.small_cluster import led_by
 
 OOM = "-OOM command not allowed when used memory > 'maxmemory'."
@@ -64,8 +65,34 @@ def test_reads_deletes_and_expiry_are_never_refused(at):
     assert client.ask("INCR n") == 1
 
 
-def test_a_member_applies_the_log_beyond_its_own_limit_and_enforces_it_as_leader():
+@pytest.mark.parametrize("at", "AB")
+@pytest.mark.parametrize("requests", [["CONFIG SET MAXMEMORY 1"], ["MULTI", "CONFIG SET maxmemory 1", "EXEC"]])
+def test_config_set_limits_the_cluster_from_any_node_and_through_a_failover(at, requests):
     cluster = led_by("A")
+    client = cluster.client(at)
+    client.send("SET k v", *requests, "CONFIG GET maxmemory", "INCR n")
+    cluster.run(300)
+    assert client.take()[-2:] == [[b"maxmemory", b"1"], OOM]
+    cluster.crash("A")
+    cluster.elect("C")
+    cluster.run(200)
+    assert cluster.client("B").ask("INCR n") == OOM
+    assert cluster.client("B").wait_for("CONFIG SET maxmemory 0") == b"OK"
+    assert cluster.client("B").wait_for("INCR n") == 1
+
+
+def test_a_follower_refuses_a_limit_that_it_cannot_store_and_names_the_command():
+    cluster = secured(b"user web on >web-pw ~shop:* &* +@all\n")
+    web, admin = log_in(cluster, "B", "web"), log_in(cluster, "B", "admin")
+    for client, request in (web, "CONFIG SET maxmemory 1mb"), (admin, "CONFIG SET timeout 5 maxmemory 1mb"):
+        assert "`kvnode config set maxmemory 1048576B`" in client.ask(request)
+    assert admin.ask("CONFIG GET timeout") == [b"timeout", b"0"]
+    assert admin.ask("CONFIG SET timeout 5 maxmemory 0") == b"OK"
+    assert "CONFIG SET failed" in admin.ask("CONFIG SET maxmemory lots")
+
+
+def test_a_member_applies_the_log_beyond_its_own_limit_and_enforces_it_as_leader():
+    cluster = led_by("A", cluster_version_max=3)  # From version 4 on, the command would apply to all members.
     cluster.client("B").ask("CONFIG SET maxmemory 1")
     assert [cluster.client("B").ask(f"INCR k{number}") for number in range(3)] == [1, 1, 1]
     cluster.run(500)
