@@ -1,4 +1,4 @@
-# `make docs` builds this. The hook adds the README as the home page, and takes the navigation from its table of pages.
+# `make docs` builds this. The hook adds the README as the home page, and takes the navigation from docs/index.md.
 site_name: kvnode
 site_dir: build/manual
 use_directory_urls: false  # The pages also work without a web server.

@@ -5,6 +5,7 @@ Each file or folder that a page links to becomes a page too. MkDocs reports the 
 
 import re
 from pathlib import Path
+from posixpath import normpath
 
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
@@ -15,10 +16,10 @@ IMAGES = (".png", ".svg")
 
 
 def on_config(config: MkDocsConfig) -> None:
-    table = (ROOT / "README.md").read_text(encoding="utf-8").split("\n## Manual\n")[1]
     config.nav = [{"Home": "README.md"}]
-    for section, links in re.findall(r"(?m)^\| (.+?) \| (\[.+?) \|", table):
-        config.nav.append({section: [{title: page} for title, page in re.findall(r"\[(.+?)\]\((.+?)\)", links)]})
+    for section in (ROOT / "docs/index.md").read_text(encoding="utf-8").split("\n## ")[1:]:
+        links = [{title: normpath(f"docs/{page}")} for title, page in re.findall(r"\[(.+?)\]\((.+?)\)", section)]
+        config.nav.append({section.partition("\n")[0]: links})
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:

@@ -1,6 +1,6 @@
 """kvnode: a replicated key-value store with a write-ahead log.
 
-The names in `__all__` are the public interface; see docs/use/LOCAL_CLUSTER.md. All modules are internal.
+The names in `__all__` are the public interface; see docs/guide/LOCAL_CLUSTER.md. All modules are internal.
 
 PYTEST_DONT_REWRITE keeps pytest from warning if a program imports this package first.
 """

@@ -1,4 +1,4 @@
-# Three secured nodes on one machine. docs/operate/DEPLOYMENT.md has the commands that write kvnode-cluster/ and .env.
+# Three secured nodes on one machine. docs/guide/DEPLOYMENT.md has the commands that write kvnode-cluster/ and .env.
 name: kvnode
 
 x-container: &container
@@ -6,7 +6,7 @@ x-container: &container
     context: ../..
     dockerfile: deploy/docker/Dockerfile
   # Only its owner can read a node's folder. The image's group 10001 can write to the volume.
-  user: "${OWNER_UID:?write .env as docs/operate/DEPLOYMENT.md describes}:10001"
+  user: "${OWNER_UID:?write .env as docs/guide/DEPLOYMENT.md describes}:10001"
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
@@ -19,7 +19,7 @@ x-node: &node
   environment:
     KVNODE_MAXMEMORY: 256MiB
     KVNODE_REPORT_AS_MASTER: "true" # Some clients with one address refuse a follower.
-  mem_limit: 1536m # Raise it with maxmemory; see docs/operate/SIZING.md.
+  mem_limit: 1536m # Raise it with maxmemory; see docs/guide/THREE_MACHINES.md.
   ulimits:
     nofile: 65536
   tmpfs: [/tmp]

@@ -1,4 +1,4 @@
-# docs/operate/KUBERNETES.md has the commands, and docs/reference/CONTAINERS.md the details.
+# docs/guide/DEPLOYMENT.md has the commands, and docs/reference/CONTAINERS.md the details.
 apiVersion: v2
 name: kvnode
 description: A Redis-compatible key-value store, replicated with Raft

@@ -1,4 +1,4 @@
-# docs/operate/KUBERNETES.md has the commands.
+# docs/guide/DEPLOYMENT.md has the commands.
 image: "" # Required. Build it from deploy/docker.
 
 # The number of members. Without this value, a new cluster gets three, and an existing one keeps its number.
@@ -8,7 +8,7 @@ image: "" # Required. Build it from deploy/docker.
 existingSecret: ""
 tls: false # Require TLS from clients, for whom it is otherwise optional. The members always use mutual TLS.
 
-memory: "" # Each pod's request and limit. The default, 1Gi, holds 256 MiB of data; see docs/operate/SIZING.md.
+memory: "" # Each pod's request and limit. The default, 1Gi, holds 256 MiB of data; see docs/guide/THREE_MACHINES.md.
 cpu: "" # Each pod's request, by default 250m. There is no limit, because throttling delays heartbeats.
 storage: "" # Each volume's size, by default 8Gi. Kubernetes refuses a later change of it and of storageClass.
 storageClass: "" # Empty for the default class.

@@ -190,7 +190,7 @@ groups:
         annotations:
           summary: >-
             {{ $labels.instance }} found that members hold different data. Copy all data directories, including
-            discarded/, and follow "Logs have diverged" in docs/operate/TROUBLESHOOTING.md.
+            discarded/, and follow "Logs have diverged" in docs/guide/TROUBLESHOOTING.md.
 
       - alert: KvnodeCheckpointsFailing
         expr: max without (state) (kvnode_checkpoint_failing == 1 or kvnode_state{state="no_checkpoints"} == 1)
@@ -260,7 +260,7 @@ groups:
         annotations:
           summary: >-
             The cluster's CA expires in {{ $value | humanizeDuration }}. Follow "Replace the CA" in
-            docs/operate/SECURITY.md.
+            docs/guide/SECURITY.md.
 
       - alert: KvnodeReloadFailed
         expr: kvnode_reload_failed == 1

@@ -1,4 +1,4 @@
-# An example that scrapes one secured kvnode cluster. See docs/operate/MONITORING.md.
+# An example that scrapes one secured kvnode cluster. See docs/guide/MONITORING.md.
 # Relative paths start at the directory of this file.
 global:
   scrape_interval: 15s

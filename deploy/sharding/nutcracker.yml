@@ -1,4 +1,4 @@
-# Spreads keys over two kvnode clusters. See docs/operate/SHARDING.md.
+# Spreads keys over two kvnode clusters. See docs/reference/PROXIES.md.
 kvnode:
   listen: 127.0.0.1:6379
   redis: true

@@ -1,4 +1,4 @@
-"""Computes `maxmemory = "auto"` from the memory of this machine or container. docs/operate/SIZING.md has the rule."""
+"""Computes `maxmemory = "auto"` from the memory of this machine or container. See docs/reference/SIZING.md."""
 
 from __future__ import annotations
 

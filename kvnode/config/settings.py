@@ -74,17 +74,22 @@ class Config:
     join: str = _setting("", "id of the existing cluster that this node belongs to; it then never founds a new one")
     gone_members: str = _setting("", "ids of members that are gone for good, for which a restored member does not wait")
     cluster_version_max: int = _setting(
-        versions.SUPPORTED, "hold the cluster version at this number to allow a rollback", 0, versions.SUPPORTED
+        versions.SUPPORTED,
+        "hold the cluster version at this number to allow a rollback, as `kvnode upgrade` does",
+        0,
+        versions.SUPPORTED,
     )
     listen: str = _setting(
         "", "host to bind all ports but HTTP to, such as 0.0.0.0 or ::; if empty, this member's own hosts"
     )
-    http: str = _setting("", "address for metrics, probes and the live page: HOST:PORT, or :PORT for loopback")
+    http: str = _setting("", "address for metrics, probes and the live page: HOST:PORT, :PORT for loopback, or off")
     http_key_names: int = _setting(0, "show the names of keys and queues on the HTTP port even without a login", 0, 1)
     protected: int = _setting(0, "refuse to run with an unprotected port that is not on loopback", 0, 1)
     password_file: str = _setting("", "file with the password of the default user; or set KVNODE_PASSWORD")
     acl_file: str = _setting("", "file with users and their permissions, in Redis's ACL syntax")
-    tls_cert_file: str = _setting("", "this node's certificate (PEM), which turns on TLS for all ports")
+    tls_cert_file: str = _setting(
+        "", "this node's certificate (PEM), which turns on TLS for all ports; turning TLS off needs a restart"
+    )
     tls_key_file: str = _setting("", "private key (PEM) of tls_cert_file")
     tls_ca_file: str = _setting("", "certificates (PEM) of the CAs that are trusted to identify members and clients")
     tls_clients: str = _setting("required", "TLS for clients, if there is a certificate: optional or required")
@@ -133,7 +138,12 @@ class Config:
     cpu_stay_ms: int = _setting(50, WITHOUT_EFFECT, 0, 1_000)
     huge_pages: int = _setting(1, "use transparent huge pages if the kernel allows it; 0 disables them", 0, 1)
     fsync_warn_ms: int = _setting(1_000, "log a warning if an fsync takes longer than this", 1, 600_000)
-    maxmemory: int = _setting(0, "data size above which the leader refuses to add data; 0 disables it", 0, 2**30 * MIB)
+    maxmemory: int = _setting(
+        0,
+        "data size above which the leader refuses to add data; 0 disables it, and a node's own can be auto",
+        0,
+        2**30 * MIB,
+    )
     maxmemory_policy: str = _setting(
         "noeviction", "declare all keys (allkeys-*) or those with a TTL (volatile-*) as cache"
     )
@@ -186,9 +196,14 @@ class Config:
         1_000_000, "keys that a node tracks for client-side caching; 0 leaves only the limit in bytes", 0, 1_000_000_000
     )
     clients_max: int = _setting(10_000, "maximum number of client connections", 1, 1_000_000)
-    timeout: int = _setting(0, "seconds after which an idle client is disconnected; 0 disables it", 0, 2**31 - 1)
+    timeout: int = _setting(
+        0,
+        "seconds after which an idle client is disconnected, unless it subscribes or waits; 0 disables it",
+        0,
+        2**31 - 1,
+    )
     tcp_keepalive: int = _setting(
-        300, "seconds of silence after which a client gets TCP keepalive probes; 0 disables them", 0, 32_767
+        300, "seconds of silence after which a new connection gets TCP keepalive probes; 0 disables them", 0, 32_767
     )
     output_bytes_max: int = _setting(
         64 * MIB, "maximum size of a reply, and of a client's unread replies", KIB, 4096 * MIB

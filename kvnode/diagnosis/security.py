@@ -17,7 +17,7 @@ DAY_S = 86_400
 EXPIRY_WARNING_DAYS = 30
 RENEWAL = {
     "certificate": "Renew it with `kvnode cert renew`, and copy it to its node.",
-    "CA": "Replace it as docs/operate/SECURITY.md describes.",
+    "CA": "Replace it as docs/reference/TLS.md describes.",
 }
 
 
@@ -101,7 +101,7 @@ def _open_ports(members: Sequence[NodeInfo]) -> list[str]:
     }
     lines = [f"{finding}: {', '.join(where)}." for finding, where in findings.items() if where]
     if lines:  # The steps have an order, so advice for each line could cut off members or clients.
-        lines[-1] += ' Follow "Secure a running cluster" in docs/operate/SECURITY.md.'
+        lines[-1] += ' Follow "Secure a running cluster" in docs/reference/TLS.md.'
     return lines
 
 

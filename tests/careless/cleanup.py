@@ -39,7 +39,7 @@ class Cleanup:
             r"(\w) at \S+ belongs to another cluster.* stop that node": self.stop_nodes,
             r"If (\w) is not running, start it": self.start_or_remove_learner,
             rf"run `sh push\.sh {IDS}`": self.push,
-            r"Recover with `kvnode restore --survivors|docs/operate/RESTORE.md": self.restore_survivors,
+            r"Recover with `kvnode restore --survivors|docs/guide/BACKUP.md": self.restore_survivors,
             r"Add a third with `kvnode member add`": self.add_member,
             r"`kvnode archive (/\S+)`, and put that in": self.move_archive,
             r"Start `kvnode archive`": self.restart_archiver,

@@ -202,7 +202,7 @@ DIFFERENCES = (
     ),
     Difference(
         "FUNCTION|LOAD FUNCTION|DELETE FUNCTION|FLUSH",
-        "Changing a library needs [access to all keys](../use/FUNCTIONS.md#permissions).",
+        "Changing a library needs [access to all keys](FEATURES.md#permissions).",
         is_same=True,
     ),
     Difference("FUNCTION|LIST", "Libraries are sorted by name. An empty description is null.", is_same=True),
@@ -286,7 +286,7 @@ DIFFERENCES = (
     Difference(
         "BLPOP BRPOP BLMOVE BRPOPLPUSH BLMPOP BZPOPMIN BZPOPMAX BZMPOP",
         "Clients are served in order [per node](DELIVERY.md#blocking-commands), and jobs can be "
-        "[redelivered](../use/QUEUES.md#redelivery).",
+        "[redelivered](../guide/QUEUES.md#redelivery).",
         is_same=True,
     ),
     Difference(
@@ -317,7 +317,7 @@ DIFFERENCES = (
     Difference("ACL|LOAD", "Reloads this node only. A node also reloads its ACL file whenever that changes."),
     Difference("ACL|LOG", "Covers this node. Names are truncated to 256 bytes."),
     Difference("ACL|CAT", "Lists kvnode's commands. The `SENTINEL` queries are in `@connection`, not `@admin`."),
-    Difference("CLUSTER ASKING", "Needs [`cluster_protocol`](../use/CLUSTER_CLIENTS.md). There is one shard."),
+    Difference("CLUSTER ASKING", "Needs [`cluster_protocol`](CLUSTER_CLIENTS.md). There is one shard."),
     Difference(
         "READONLY",
         "Lets this node serve the connection's reads locally, so they may be stale. "
@@ -336,16 +336,16 @@ DIFFERENCES = (
     ),
     Difference(
         "CLIENT|PAUSE CLIENT|UNPAUSE",
-        "[Applies to the whole cluster](../operate/MEMBERS.md#pause-the-clients), and only to reads and writes. "
+        "[Applies to the whole cluster](FEATURES.md#pause-the-clients), and only to reads and writes. "
         "Not allowed inside a transaction.",
     ),
-    Difference("FAILOVER", "[Transfers leadership](../operate/MEMBERS.md#transfer-leadership). Any node accepts it."),
+    Difference("FAILOVER", "[Transfers leadership](MEMBERS.md#transfer-leadership). Any node accepts it."),
     Difference("MODULE", "The list is always empty."),
     Difference("LASTSAVE", "Returns the time of this node's latest checkpoint."),
     Difference(
         "CLIENT|TRACKING",
-        "[Closes the connection](../use/CLIENT_CACHING.md) instead of dropping an invalidation. `REDIRECT` stays "
-        "within a node. Not allowed inside a transaction.",
+        "[Closes the connection](FEATURES.md#client-side-caching) instead of dropping an invalidation. "
+        "`REDIRECT` stays within a node. Not allowed inside a transaction.",
     ),
     Difference("CLIENT|TRACKINGINFO", "Not allowed inside a transaction."),
     Difference("CLIENT|CACHING", "Inside a transaction, `YES` covers all of its commands, and `NO` is ignored."),
@@ -353,19 +353,18 @@ DIFFERENCES = (
     Difference(
         "CONFIG|SET",
         "Changes [some settings](CONFIGURATION.md) on this node until it restarts, "
-        "or [`notify-keyspace-events`](../use/NOTIFICATIONS.md) or [`maxmemory-policy`](../use/CACHE.md) "
+        "or [`notify-keyspace-events`](FEATURES.md#keyspace-notifications) or "
+        "[`maxmemory` and its policy](../guide/CACHE.md) "
         "for the whole cluster.",
     ),
     Difference("DEBUG|DIGEST", "Covers this node's data, which may lag. Digests cannot be compared with Redis's."),
     Difference("INFO", "The [fields](METRICS.md#info) differ."),
     Difference(
         "MONITOR",
-        "Shows the commands of [this node's clients](../operate/MONITORING.md#monitor) as they arrive, "
+        "Shows the commands of [this node's clients](../guide/MONITORING.md#monitor) as they arrive, "
         "without the calls of scripts. It needs access to all keys and channels. The connection may still use keys.",
     ),
-    Difference(
-        "SLOWLOG|GET", "At the default threshold, only [some commands](../operate/MONITORING.md#slow-log) are timed."
-    ),
+    Difference("SLOWLOG|GET", "At the default threshold, only [some commands](STATUS.md#slow-log) are timed."),
     Difference("LATENCY|HISTOGRAM", "Always empty."),
     # These replies describe the server or the connection, so they cannot be compared.
     Difference("ACL CLIENT COMMAND CONFIG DEBUG HELLO LATENCY MEMORY QUIT RESET ROLE SLOWLOG TIME", ""),

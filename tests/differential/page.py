@@ -1,4 +1,4 @@
-"""Renders docs/use/COMMANDS.md and docs/reference/DIFFERENCES.md from the command table, for tests/generate.py."""
+"""Renders COMMANDS.md and DIFFERENCES.md from the command table, for tests/generate.py."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from kvnode.store.execution.syntax import Arg
 from tests.differential.differences import ALL, DIFFERENCES, FROM_REDIS_8, Difference, redis_commands
 
 HEAD = """# Commands
-Commands have the syntax and behavior of Redis 7.4, apart from [these differences](../reference/DIFFERENCES.md). `HGETDEL`, `HGETEX` and `HSETEX` follow Redis 8. `help COMMAND` in `kvclient shell` shows a command's arguments. kvnode also [adds commands](../reference/DIFFERENCES.md#additional-commands), such as `UPD` and `RANGE`."""  # noqa: E501
+Commands have the syntax and behavior of Redis 7.4, apart from [these differences](DIFFERENCES.md). `HGETDEL`, `HGETEX` and `HSETEX` follow Redis 8. `help COMMAND` in `kvclient shell` shows a command's arguments. kvnode also [adds commands](DIFFERENCES.md#additional-commands), such as `UPD` and `RANGE`."""  # noqa: E501
 DIFFERENCES_HEAD = """# Differences from Redis
-The [supported commands](../use/COMMANDS.md) differ from Redis 7.4 in these ways. [Differential tests](../internals/TESTING.md) check this for the data commands.
+The [supported commands](COMMANDS.md) differ from Redis 7.4 in these ways. [Differential tests](../internals/TESTING.md) check this for the data commands.
 """  # noqa: E501
 ALSO_MISSING = "`DEBUG` has only `DIGEST`."
 """COMMAND DOCS does not show this."""
@@ -21,10 +21,10 @@ GENERAL_DIFFERENCES = (
     "is still loading, or has no data yet, goes by its `cluster_version_max`.",
     "`CLIENT`, `COMMAND`, `CONFIG`, `HELLO`, `INFO`, `LATENCY`, `MEMORY`, `ROLE` and `SLOWLOG` apply to the node that "
     "you are connected to, and the details of their replies differ.",
-    "The leader's [`maxmemory`](../operate/SIZING.md#limiting-memory) applies to the whole cluster, and only "
-    "[cache keys](../use/CACHE.md) are evicted, in one order for all policies. "
+    "The leader's [`maxmemory`](SIZING.md#limiting-memory) applies to the whole cluster, and only "
+    "[cache keys](../guide/CACHE.md) are evicted, in one order for all policies. "
     "Like `MEMORY USAGE`, it counts only data.",
-    "Every node answers [`SENTINEL`](../use/FAILOVER.md#sentinel-clients), which Redis has only in Sentinel mode.",
+    "Every node answers [`SENTINEL`](../guide/CLIENTS.md#configure-a-library), which Redis has only in Sentinel mode.",
 )
 HIDDEN_IN_REDIS = {"DEBUG|DIGEST"}
 """Commands that Redis 7.4 has but does not list in COMMAND DOCS."""
@@ -68,7 +68,7 @@ def render() -> dict[str, str]:
         "\n## Additional commands\nRedis 7.4 does not have these.\n",
         *(f"- `{_spoken(row.name)} {row.usage}".rstrip() + f"`: {row.summary}." for row in rows if row not in shared),
     ]
-    return {"docs/use/COMMANDS.md": "\n".join(commands), "docs/reference/DIFFERENCES.md": "\n".join(differences)}
+    return {"docs/reference/COMMANDS.md": "\n".join(commands), "docs/reference/DIFFERENCES.md": "\n".join(differences)}
 
 
 def _by_group(group_of: dict[str, str]) -> Iterator[str]:

@@ -78,7 +78,7 @@ def copy_source(target, release=None):
 
 def install_kvnode(root, source):
     """Follow the manual in a chroot, which takes seconds instead of an emulated CPU's minutes. There is no compiler."""
-    *commands, profile = manual_commands("Install", "THREE_MACHINES.md")
+    *commands, profile = manual_commands("Install on the servers")
     # An upgrade in the guest takes half as long if pip needs no build environment. The value `false` turns that off.
     pip = "/opt/kvnode/bin/pip"
     faster = [f"{pip} install --upgrade setuptools", f"{pip} config --site set install.no-build-isolation false"]

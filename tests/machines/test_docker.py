@@ -190,7 +190,7 @@ def test_the_compose_file_works_as_the_manual_says_and_survives_a_killed_leader(
 @pytest.mark.slow
 def test_the_guide_to_replacing_redis_restores_a_backup_and_grows_to_three_nodes(guest):
     def block(heading, language):
-        return manual_commands(heading, "../start/REPLACE_REDIS.md", language)
+        return manual_commands(heading, language)
 
     def operate(*lines):
         return guest.run("\n".join(["cd grown; . ./.env", *lines])).stdout
@@ -198,9 +198,9 @@ def test_the_guide_to_replacing_redis_restores_a_backup_and_grows_to_three_nodes
     def ask(service, command):
         return operate(f"docker compose exec {service} redis-cli {LOGIN} {command}").strip()
 
-    _, *tools = block("In a Compose file", "sh")  # The first command builds the image.
+    _, *tools = block("Replace one Redis", "sh")  # The first command builds the image.
     note_id, *growing = block("Grow to three nodes", "sh")
-    guest.write("/root/grown/compose.yaml", "\n".join(block("In a Compose file", "yaml")))
+    guest.write("/root/grown/compose.yaml", "\n".join(block("Replace one Redis", "yaml")))
     guest.write("/root/grown/.env", f"PASSWORD={PASSWORD}\n")
     operate(f"docker tag {IMAGE} kvnode", "docker compose up --pull never --wait")
     assert ask("redis", "set greeting hello") == "OK"

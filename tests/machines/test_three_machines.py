@@ -44,23 +44,23 @@ def test_a_guest_has_no_way_out(site):
 
 
 def test_the_cluster_serves_an_application_and_survives_a_killed_node(site):
-    site.follow("THREE_MACHINES.md", "Add an application user")
-    site.follow("THREE_MACHINES.md", "Kill a node")
+    site.follow("Add an application user")
+    site.follow("Kill a node")
 
 
 def test_the_archivers_unit_keeps_what_a_restore_needs_after_all_data_is_lost(site):
     site.start_archiver()
     load = Load(site, pause_s=0.5)
     with load.running():
-        site.follow("BACKUP.md", "Take a backup")
+        site.follow("Take a backup")
     site.wait_for_archive()
-    site.follow("BACKUP.md", "Check the archive")
+    site.follow("Check the archive")
 
     on_each(site.servers, lambda server: server.run("systemctl stop kvnode; rm -r /var/lib/kvnode/*"))
-    site.follow("RESTORE.md", "1. Prepare the restore")
-    page = (ROOT / "docs/operate/RESTORE.md").read_text()
+    site.follow("1. Prepare the restore")
+    page = (ROOT / "docs/guide/BACKUP.md").read_text()
     site.run(re.search(r"\| The data of all servers is lost\. \| `(.*)` \|", page)[1])
-    site.follow("RESTORE.md", "2. Restore the servers")
+    site.follow("2. Restore the servers")
     assert load.lost() == []
     site.wait_for_archive()  # The unit follows the new cluster without help.
     site.run('kvnode verify "$ARCHIVE_LOCATION/$KVCLIENT_CLUSTER_IDENTITY"')

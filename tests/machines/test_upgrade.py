@@ -1,4 +1,4 @@
-"""Three servers and an archiver of release 0.6.0 follow UPGRADES.md while clients write."""
+"""Three servers and an archiver of release 0.6.0 follow the guide's rolling upgrade while clients write."""
 
 import re
 
@@ -21,14 +21,14 @@ def test_a_rolling_upgrade_keeps_serving_and_loses_no_write(tmp_path):
 
         # The page gives these steps in prose.
         site.run("cd /root/kvnode; pip install '.[archive]'; systemctl restart kvnode-archive")
-        site.follow("BACKUP.md", "Take a backup")
+        site.follow("Take a backup")
 
         load = Load(site, pause_s=1)
         with load.running():
-            site.follow("UPGRADES.md", "Rolling upgrade")
+            site.follow("Rolling upgrade")
             assert releases() == [__version__] * 3
-            site.follow("UPGRADES.md", "Finish")
+            site.follow("Finish the upgrade")
             load.wait_for_writes(20)
         assert load.lost() == []
         site.wait_for_archive()
-        site.follow("BACKUP.md", "Check the archive")
+        site.follow("Check the archive")

@@ -25,11 +25,11 @@ class Site:
     def run(self, script, **options):
         return self.admin.run(self.in_session(script), **options)
 
-    def follow(self, page, heading):
-        """Run a section of a page."""
-        text = "\n".join(manual_commands(heading, page))
+    def follow(self, heading):
+        """Run a section of the manual."""
+        text = "\n".join(manual_commands(heading))
         commands = re.findall(r"(?ms)^for .*?^done$|^[^\n]+", text)
-        assert commands, f"{page} has no commands in {heading}"
+        assert commands, f"the manual has no commands in {heading}"
         self.run_in_order(*commands)
 
     def run_in_order(self, *commands):
@@ -40,18 +40,18 @@ class Site:
 
     def set_up_firewalls(self):
         """The manual assumes a firewall that is on, and that lets SSH in."""
-        rules = manual_commands("Ports and firewall", "THREE_MACHINES.md")
+        rules = manual_commands("Ports and firewall")
         on_each(self.servers, lambda server: server.run("\n".join([*rules, "ufw allow 22/tcp", "ufw --force enable"])))
 
     def create_cluster(self):
-        self.follow("THREE_MACHINES.md", "Create the configuration")
-        self.follow("THREE_MACHINES.md", "Start and check")
+        self.follow("Create the configuration")
+        self.follow("Start and check")
 
     def start_archiver(self):
-        """The guests reach no bucket, so the location is the directory that DEPLOYMENT.md names."""
-        (settings,) = blocks("docs/operate/BACKUP.md", "bash")
+        """The guests reach no bucket, so the location is the directory that docs/reference/RESTORE.md names."""
+        (settings,) = blocks("docs/guide/BACKUP.md", "bash")
         self.run("cat > operator/archive.env", input=re.sub(r"s3://\S+", "/var/lib/kvnode-archive", settings))
-        self.follow("BACKUP.md", "Run the archiver")
+        self.follow("Run the archiver")
         self.wait_for_archive()
 
     def wait_for_archive(self):

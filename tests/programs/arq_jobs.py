@@ -29,7 +29,7 @@ class WorkerSettings:
 
 
 async def enqueue(pool: ArqRedis, function: str, *args: Any, **options: Any) -> Job:
-    """Enqueue a new job. A leader change aborts arq's WATCH, and arq then returns None (see docs/use/QUEUES.md)."""
+    """Enqueue a new job. A leader change aborts arq's WATCH, and arq then returns None (see docs/guide/QUEUES.md)."""
     for _ in range(3):
         if job := await pool.enqueue_job(function, *args, **options):
             return job

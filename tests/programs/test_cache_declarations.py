@@ -21,7 +21,9 @@ from tests.support.cluster.migration import kvclient, nodes, raw, redis_server
 
 pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")
 
-BY_DATABASE, BY_PATTERN = re.findall(r"^kvnode (config set .*)", (ROOT / "docs/use/CACHE.md").read_text(), re.MULTILINE)
+BY_DATABASE, BY_PATTERN = re.findall(
+    r"^kvnode (config set .*)", (ROOT / "docs/guide/CACHE.md").read_text(), re.MULTILINE
+)
 JOBS, LIMIT, PAGE_BYTES = 100, 4 * 2**20, 20_000
 LIBRARIES = {
     "celery": (PROGRAMS["celery"], {"TRANSPORT_OPTIONS": json.dumps({"global_keyprefix": "shop:"})}),

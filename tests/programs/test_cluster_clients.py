@@ -39,14 +39,14 @@ PROGRAMS = {
 
 
 def deploy(machines: Systemd) -> None:
-    machines.follow(manual_commands("Create the configuration", machines.page))
+    machines.follow(manual_commands("Create the configuration"))
     for release in ("0.3.0", "0.4.0"):
         machines.releases = {"": release}
         machines.check(f"kvnode user add app-{release} --acl-file operator/users.acl > app-{release}.password")
     machines.releases = {}
     for heading in ("Start and check", "Add an application user"):
-        machines.follow(manual_commands(heading, machines.page))
-    machines.check(blocks(ROOT / "docs/use/CLUSTER_CLIENTS.md", "sh")[0])
+        machines.follow(manual_commands(heading))
+    machines.check(blocks(ROOT / "docs/reference/CLUSTER_CLIENTS.md", "sh")[0])
 
 
 def login(machines: Systemd, user: str) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""Follows docs/use/MIGRATION.md: Celery jobs move from Redis to a secured cluster, complete there, and move back."""
+"""Follows docs/guide/MIGRATION.md: Celery jobs move from Redis to a secured cluster, complete there, and move back."""
 
 from __future__ import annotations
 

@@ -94,10 +94,10 @@ def celery(machines, name, *, is_undisturbed=False):
 
 def create_with_the_old_release(machines):
     machines.releases = dict.fromkeys(["", *machines.ids], OLD_RELEASE)
-    machines.follow(manual_commands("Create the configuration", "THREE_MACHINES.md"))
+    machines.follow(manual_commands("Create the configuration"))
     machines.write_old_script()
     machines.check("kvnode user add app --acl-file operator/users.acl --save-password app.password")
-    start = manual_commands("Start and check", "THREE_MACHINES.md")
+    start = manual_commands("Start and check")
     machines.follow([line.replace(" --wait 60", "") for line in start])  # The old release lacks this option.
     machines.check("kvclient set greeting hello")
     assert {machines.info(id)["kvnode_version"] for id in machines.ids} == {OLD_RELEASE}
@@ -105,11 +105,11 @@ def create_with_the_old_release(machines):
 
 def upgrade(machines):
     machines.starts = 0
-    for line in machines.unrolled(manual_commands("Rolling upgrade", "UPGRADES.md")):
+    for line in machines.unrolled(manual_commands("Rolling upgrade")):
         shows_hold = machines.starts and line.startswith("kvnode status")
         machines.follow([f"{line}  # prints holds version" if shows_hold else line])
     assert {machines.info(id)["cluster_version_max"] for id in machines.ids} == {3}
-    machines.follow(manual_commands("Finish", "UPGRADES.md"))
+    machines.follow(manual_commands("Finish the upgrade"))
     assert ({machines.info(id)["cluster_version"] for id in machines.ids}, machines.starts) == ({SUPPORTED}, 3)
 
 
@@ -117,10 +117,10 @@ def change_members(machines):
     before = machines.files("AB")
     for id, host, heading in ("D", "10.0.0.4", "Add a member"), ("E", "10.0.0.9", "Replace a machine"):
         machines.add_machine(id, host)
-        steps = manual_commands(heading, "MEMBERS.md")
+        steps = manual_commands(heading)
         assert len(steps) == 3
         machines.follow(steps)
-    machines.follow(manual_commands("Remove a member", "MEMBERS.md"))
+    machines.follow(manual_commands("Remove a member"))
     assert (machines.info("E")["voters"], machines.files("AB")) == ("A,B,E", before)
 
 
@@ -134,8 +134,9 @@ def assert_has_all_changes(machines):
 
 def test_a_cluster_of_the_last_release_goes_through_every_task(tmp_path, clusters):
     clusters.append(machines := Machines(tmp_path))
-    add, show, add_password, drop_password, *import_users = manual_commands("Users", "SECURITY.md")
-    set_limit, list_settings, _ = manual_commands("Change a setting", "../reference/CONFIGURATION.md")
+    add, show, add_password, drop_password = manual_commands("Users")
+    import_users = manual_commands("Import local users")
+    set_limit, list_settings, _ = manual_commands("Change a setting")
     create_with_the_old_release(machines)
     del machines.releases[""]  # The admin host is upgraded first.
 

@@ -37,7 +37,7 @@ def redis_cli(cluster: SecuredCluster, address: tuple, *arguments: str, password
 
 
 def sentinel_for(nodes: list[tuple[str, int]], login: dict) -> Sentinel:
-    """The settings of docs/use/FAILOVER.md, with `login` for both kinds of connection."""
+    """The settings of docs/guide/PROMISES.md, with `login` for both kinds of connection."""
     return Sentinel(
         nodes,
         sentinel_kwargs={"socket_timeout": 2, "retry": Retry(NoBackoff(), 0), **login},

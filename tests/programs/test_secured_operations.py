@@ -18,7 +18,7 @@ from tests.support.cluster.manual import blocks
 
 pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")
 
-(CHANGES,) = blocks(ROOT / "docs/operate/SECURITY.md", "haproxy")
+(CHANGES,) = blocks(ROOT / "docs/reference/PROXIES.md", "haproxy")[1:]
 DEFAULT_SERVER, HEALTH_LOGIN = map(str.strip, CHANGES.split("…"))
 
 

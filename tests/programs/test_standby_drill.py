@@ -1,4 +1,4 @@
-"""Follows docs/use/STANDBY.md: a job queue moves in from Redis, loses all three nodes, and continues on the standby.
+"""Follows the guide: a job queue moves in from Redis, loses all three nodes, and continues on the standby.
 
 The programs record each job's times in files. The *cutoff* is the `current_ms` that `--finish` reports, so the lag is
 the time from the cutoff to the kill. Every job that was queued before the cutoff must run. A job may run twice only if

@@ -133,7 +133,7 @@ def typed_lines() -> list[str]:
 def calls_of(program: str) -> list[list[str]]:
     """Return the arguments of each call of `program` in the manual."""
     pattern = re.compile(rf"(?:^|[\s/]){program} ([^|;#&>]*)")
-    return [match[1].split() for line in typed_lines() for match in pattern.finditer(line)]
+    return [match[1].partition(" -- ")[0].split() for line in typed_lines() for match in pattern.finditer(line)]
 
 
 @pytest.mark.parametrize(("program", "group"), [("kvnode", kvnode_main), ("kvclient", kvclient_main)])
@@ -177,6 +177,12 @@ def test_relative_links_resolve(path: Path) -> None:
         if anchor:
             headings = re.findall(r"^#+ (.*)", target.read_text(encoding="utf-8"), re.MULTILINE)
             assert anchor in [re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings], file
+
+
+def test_the_contents_list_every_page_of_the_guide_and_the_reference() -> None:
+    listed = set(re.findall(r"\(((?:guide|reference)/\S+)\)", (ROOT / "docs/index.md").read_text(encoding="utf-8")))
+    paths = [*ROOT.glob("docs/guide/*.md"), *ROOT.glob("docs/reference/*.md")]
+    assert listed == {str(path.relative_to(ROOT / "docs")) for path in paths}
 
 
 def test_the_architecture_page_lists_every_package() -> None:

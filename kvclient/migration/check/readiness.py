@@ -114,7 +114,7 @@ class Readiness:
 
     @property
     def node_bytes(self) -> int:
-        """The memory to give each node, by the rule in docs/operate/SIZING.md."""
+        """The memory to give each node, by the rule in docs/guide/THREE_MACHINES.md."""
         return 2 * self.dataset_bytes + GIB
 
     def _note(self, message: Problem | str) -> None:

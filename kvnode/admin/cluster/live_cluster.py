@@ -150,5 +150,5 @@ def _why_no_leader(follower: NodeInfo) -> str:
         )
     return (
         f"the change needs a leader, and there is none: {follower.why_no_leader or 'no member answers'}. "
-        "If a quorum is lost for good, see docs/operate/RESTORE.md"
+        "If a quorum is lost for good, restore the cluster as docs/guide/BACKUP.md describes"
     )

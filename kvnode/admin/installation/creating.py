@@ -88,7 +88,7 @@ _CHART_VALUES: Final = """\
 # Pass this file to every `helm upgrade`. `helm show values` lists the other values.
 namespace: {namespace}
 image: {image}
-memory: 3Gi # For 1 GiB of data; see docs/operate/SIZING.md.
+memory: 3Gi # For 1 GiB of data; see docs/guide/THREE_MACHINES.md.
 storage: 11Gi # For the same data. It cannot change after the installation.
 """
 

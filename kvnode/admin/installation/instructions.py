@@ -28,7 +28,7 @@ def next_steps(out: Path, configs: Sequence[Config]) -> bytes:
         "  kvclient shell",
         "",
         *_http_steps(out, configs[0]),
-        "To survive the loss of all machines, run `kvnode archive` as docs/operate/BACKUP.md describes.",
+        "To survive the loss of all machines, run `kvnode archive` as docs/guide/BACKUP.md describes.",
         f"Keep {operator.path} private and back it up. You need its {CA_KEY} to renew the certificates.",
     ]
     return os.fsencode("\n".join(lines))

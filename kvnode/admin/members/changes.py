@@ -170,7 +170,7 @@ class MemberSteps:
         if not self._folders and not self.cluster.connector.is_anonymous:
             self._say(
                 f"Any password on the machine of {id}, such as admin.password, still works. Erase the machine, or see "
-                '"Local users" in docs/operate/SECURITY.md.'
+                '"Local users" in docs/guide/SECURITY.md.'
             )
 
     def _is_far(self, state: LeaderState) -> bool:

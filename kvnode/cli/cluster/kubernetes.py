@@ -70,7 +70,7 @@ def init(out: Path, namespace: str, **options: Any) -> None:
         f"  helm install kvnode deploy/helm -n {namespace} -f {shell_path(values)} --wait --wait-for-jobs\n"
         f"  kubectl -n {namespace} port-forward kvnode-0 3000 &\n"
         "  kvnode status\n"
-        "Then archive the data, as docs/operate/DEPLOYMENT.md describes."
+        "Then archive the data, as docs/reference/CONTAINERS.md describes."
     )
 
 

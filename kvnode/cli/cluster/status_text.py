@@ -120,7 +120,7 @@ def summary(overview: Overview, warnings: Sequence[str] = (), *, is_restoring: b
     if not view.up:
         lines.append(f"Start {', '.join(silent)}." if silent else "The nodes will join after loading their logs.")
     elif leader is None and 2 * len(silent) >= len(view.answers) and view.main.last_seq:
-        lines.append("If those members are gone for good, see docs/operate/RESTORE.md.")
+        lines.append("If those members are gone for good, restore the cluster as docs/guide/BACKUP.md describes.")
     lines += [*warnings, *old_member_lines(view.nodes)]
     return "\n".join([*lines, *figures(view), *archive_lines(view.main), *_relayed(view.up)])
 

@@ -1,4 +1,4 @@
-"""Cluster time: the clock behind key expiry and record timestamps. docs/operate/CLOCKS.md describes its behavior.
+"""Cluster time: the clock behind key expiry and record timestamps. docs/reference/CLOCKS.md describes its behavior.
 
 It advances with the monotonic clock. Four times a second, each node starts a round in which it asks its peers for
 their wall clocks. The leader corrects its time as far as a quorum of one round agrees, and followers copy the leader's

@@ -216,7 +216,7 @@ class DivergenceDetector:
                 self._note(
                     difference,
                     f"no quorum agrees on one log, so nothing is truncated; unreachable or non-voting members: {silent}"
-                    " (see docs/operate/TROUBLESHOOTING.md)",
+                    " (see docs/guide/TROUBLESHOOTING.md)",
                 )
         elif raft.id in holders:
             if leader.has_committed and difference.diverged_seq <= raft.commit_seq:

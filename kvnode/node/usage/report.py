@@ -1,4 +1,4 @@
-"""Builds the report that USAGE, /status and the metrics share. docs/operate/USAGE.md describes its fields.
+"""Builds the report that USAGE, /status and the metrics share. docs/reference/USAGE.md describes its fields.
 
 Safety: Every name in it is None unless the viewer may read the key. A viewer without `permissions` sees no names.
 """

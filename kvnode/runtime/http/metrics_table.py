@@ -1,4 +1,4 @@
-"""The name, help text and label of every metric except those of the process. docs/reference/METRICS.md lists them too.
+"""The name, help text and label of every metric except those of the process. The manual's table is generated.
 
 Every name gets the prefix `kvnode_`. A name that ends in `_total` is a counter.
 """
@@ -59,7 +59,7 @@ DEFINITIONS: Final = {
     # Elections and replication
     "has_leader": D("1 if the node knows a leader."),
     "is_leader": D("1 if the node is the leader."),
-    "is_voter": D("1 if the node is a voter and may vote."),
+    "is_voter": D("1 if the node is a voter and may vote. A learner is none."),
     "term": D("The current Raft term.", "term"),
     "leader_changes_total": D("Terms in which the node has known a leader.", "leader_changes"),
     "elections_started_total": D("Elections in which the node was a candidate.", "elections_started"),
@@ -97,7 +97,9 @@ DEFINITIONS: Final = {
     "archive_lag_seconds": D("The age of the oldest committed entry that is not archived.", "archive_lag_ms"),
     "archive_lag_warn_seconds": D("The tolerated lag, or 0 for no limit.", "archive_lag_warn_ms"),
     # Corruption and divergence
-    "corruptions_found_total": D("Times that corruption was found, at startup or later.", label="kind"),
+    "corruptions_found_total": D(
+        "Corruption found in the log, a checkpoint or the directory (lost metadata or end of the log).", label="kind"
+    ),
     "corruptions_repaired_total": D("Log ranges repaired from peers, and checkpoints rebuilt.", label="kind"),
     "corrupt_entries": D("Entries that are corrupt on disk and await repair."),
     "checkpoint_corrupt": D("1 if the newest checkpoint is corrupt and cannot be rebuilt locally."),
@@ -113,7 +115,10 @@ DEFINITIONS: Final = {
     "expired_fields_total": D("Hash fields that this node has expired as leader.", "expired_subkeys"),
     "evicted_keys_total": D("Cache keys that this node has evicted as leader.", "evicted_keys"),
     "workers_wait_for_space": D("1 at the leader while it hands out no jobs, for lack of memory or disk space."),
-    "worker_writes_refused": D("Recent writes from workers' addresses that lacked space.", "worker_writes_refused"),
+    "worker_writes_refused": D(
+        "Undeclared workers' writes that lacked space. An hour without one, or a new worker_user, resets it.",
+        "worker_writes_refused",
+    ),
     "redelivered_elements_total": D("Popped elements that this node has returned as leader.", "redelivered_elements"),
     "dataset_bytes": D("The size of the data as maxmemory counts it.", "dataset_bytes"),
     "maxmemory_bytes": D("The limit on that size, or 0 for none.", "maxmemory_bytes"),
@@ -134,8 +139,8 @@ DEFINITIONS: Final = {
     "client_received_bytes_total": D("Bytes received from clients.", "total_net_input_bytes"),
     "client_sent_bytes_total": D("Bytes sent to clients.", "total_net_output_bytes"),
     # Security
-    "access_denied_total": D("Failed logins, and commands denied by a user's rules.", label="reason"),
-    "reload_failed": D("1 if the last reload of this part failed.", label="part"),
+    "access_denied_total": D("Failed logins and denied commands: auth, command, key or channel.", label="reason"),
+    "reload_failed": D("1 if the last reload of config, tls or users failed.", label="part"),
     "tls_certificate_expiry_timestamp_seconds": D("The Unix time at which this node's certificate expires."),
     "tls_ca_expiry_timestamp_seconds": D("The Unix time at which the certificate of its CA expires."),
     "tls_handshake_failures_total": D("Failed TLS handshakes."),

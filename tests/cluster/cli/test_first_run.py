@@ -1,5 +1,6 @@
 """Runs `kvnode start --port` and `kvnode cluster --shell`, and the commands that they print."""
 
+import json
 import os
 import re
 import shlex
@@ -8,6 +9,7 @@ import socket
 import subprocess
 from contextlib import ExitStack
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 import redis
@@ -103,6 +105,15 @@ def test_a_single_node_grows_to_three_and_opens_no_other_directory(cleanup, port
     assert start(cleanup, f"--port {port} {settings}")[1].get("color") == b"green"
 
 
+def test_kvclient_names_the_flag_for_the_single_node_of_its_directory(cleanup, port):
+    start(cleanup, f"--port {port}")
+    (unused,) = free_ports(1)
+    code = f"from kvclient import nodes; nodes.DEFAULT_NODES = nodes.parse_nodes(':{unused}'); import kvclient.__main__"
+    command = [*program("kvclient")[:-2], "-c", code]
+    client = launch(cleanup, "--timeout 0.2 get k", command, stderr=subprocess.STDOUT)
+    assert "--node :6379" in client.communicate(timeout=HANG_S)[0]
+
+
 def test_listen_does_not_open_the_peer_port_of_a_single_node(cleanup, port):
     _, client = start(cleanup, f"--port {port} --listen 127.0.0.2")
     assert client.ping()
@@ -143,6 +154,8 @@ def test_a_cluster_with_a_shell_leaves_taken_ports_and_prints_commands_for_the_n
     text = Path("messages").read_text()
     assert f"port {ports[0]} is taken, so the nodes use {ports[0] + 100}, " in text
     assert "PONG" in run(re.search("from another terminal: (.*)", text)[1])
+    with urlopen(re.search(r"live page: (\S+)", text)[1] + "status", timeout=HANG_S) as page:
+        assert json.load(page)["hides_key_names"] is False
     second = launch(cleanup, "cluster --shell", command, stdin=subprocess.DEVNULL, stderr=subprocess.STDOUT)
     assert second.communicate(timeout=HANG_S)[0].startswith("kvnode: a node is already running on data/A")
 

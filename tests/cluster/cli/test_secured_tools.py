@@ -299,7 +299,7 @@ def test_status_shows_what_is_still_plain_or_anonymous(migrating):
         "tls_clients allows plain clients: A (optional, 0 plain clients), B (optional, 1 plain client).",
         "The default user needs no password: A (0 anonymous clients), B (1 anonymous client), C (0 anonymous clients).",
         "Passwords do not protect the data while the peer port is open: A."
-        ' Follow "Secure a running cluster" in docs/operate/SECURITY.md.',
+        ' Follow "Secure a running cluster" in docs/reference/TLS.md.',
         "Users differ between A and B+C: admin, app, backup, checkpoint, info and 4 more."
         " Give all members the same ACL file and password.",
     ]

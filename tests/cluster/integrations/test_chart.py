@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cluster.control_plane import needs_kubernetes
-from tests.support.cluster.deployed_archive import ACCESS_PAGE, archive_greeting, write_archive_env
+from tests.support.cluster.deployed_archive import archive_greeting, write_archive_env
 from tests.support.cluster.deployments import assert_is_secured, manual_commands
 from tests.support.cluster.harness import HANG_S, ROOT, Cluster, eventually
 from tests.support.cluster.pods import Kubernetes, assert_serves, counting, delete
@@ -21,7 +21,7 @@ from tests.support.releases import COMMITS, release_source
 
 pytestmark = [needs_kubernetes, pytest.mark.slow]
 
-(INSTALL,) = [line for line in manual_commands("Kubernetes") if line.startswith("helm ")]
+(INSTALL,) = [line for line in manual_commands("Kubernetes with your own folders") if line.startswith("helm ")]
 (UPGRADE,) = manual_commands("Update the pods")
 START_UPGRADE = UPGRADE.partition(" --wait")[0]
 (GROW,) = manual_commands("Scale the pods")
@@ -263,11 +263,11 @@ def test_an_archiver_of_0_5_0_works_at_each_step_until_it_has_no_backup_key(s3: 
         restart_archiver_with(pods, set_image + tag)
         archive_greeting(pods, tag)
 
-    restart_archiver_with(pods, *manual_commands("Upgrade from 0.5.0", ACCESS_PAGE)[3:])
+    restart_archiver_with(pods, *manual_commands("Upgrade from 0.5.0")[3:])
     archive_greeting(pods, "without the key")
     assert files() == needed
 
-    pods.check(f"cd kvnode-cluster; {manual_commands('Client certificates', ACCESS_PAGE)[0]}")
+    pods.check(f"cd kvnode-cluster; {manual_commands('Client certificates')[0]}")
     restart_archiver_with(pods, PUSH)
     archive_greeting(pods, "with a certificate")
     assert files() == {*needed, "client.crt", "client.key"}
@@ -279,7 +279,7 @@ def test_the_chart_adopts_the_manifests_of_0_4_0(tmp_path: Path, clusters: list[
     archive = subprocess.check_output(["git", "archive", COMMITS["0.4.0"], "deploy/kubernetes", "docs"], cwd=ROOT)
     subprocess.run(["tar", "-x"], input=archive, cwd=tmp_path, check=True)
     (tmp_path / "release").symlink_to(source)
-    old = manual_commands("Kubernetes", str(tmp_path / "docs/operate/DEPLOYMENT.md"))
+    old = manual_commands("Kubernetes", pages=[tmp_path / "docs/operate/DEPLOYMENT.md"])
     (init,) = [line for line in old if line.startswith("kvnode init ")]
     pods.replacements = {"kvnode init": "PYTHONPATH=release kvnode init"}
     pods.check(f"{init} && cp -r kvnode-cluster deploy/kubernetes")
@@ -288,9 +288,9 @@ def test_the_chart_adopts_the_manifests_of_0_4_0(tmp_path: Path, clusters: list[
     pods.client("kvnode-0", **pods.credentials).set("greeting", "hello")
     assert pods.info("kvnode-0")["cluster_version"] == 3
 
-    section = "Adopt the manifests of 0.4.0", "../reference/CONTAINERS.md"
-    (pods.operator / "values.yaml").write_text("\n".join(manual_commands(*section, "yaml")))
-    pods.follow(manual_commands(*section))
+    section = "Adopt the manifests of 0.4.0"
+    (pods.operator / "values.yaml").write_text("\n".join(manual_commands(section, "yaml")))
+    pods.follow(manual_commands(section))
     assert_serves(pods, 3)
     replacing = [line for line in pods.log_text("update").splitlines() if line.startswith("Replacing")]
     assert replacing == [f"Replacing kvnode-{number}." for number in (2, 1, 0)]

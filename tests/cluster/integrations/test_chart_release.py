@@ -1,4 +1,4 @@
-"""Follows KUBERNETES.md, which needs only Helm and kubectl, on a real control plane with pods.py as its kubelet."""
+"""Follows the chart's tasks, which need only Helm and kubectl, on a real control plane with pods.py as its kubelet."""
 
 from __future__ import annotations
 
@@ -19,12 +19,11 @@ from tests.support.cluster.s3_server import SECRET, S3Server
 
 pytestmark = [needs_kubernetes, pytest.mark.slow]
 
-PAGE = "KUBERNETES.md"
 NAME = "jobs-kvnode"
-_, INSTALL, STATUS, GREET = manual_commands("Install", PAGE)
-(UPDATE,) = manual_commands("Update", PAGE)
-(GROW,) = manual_commands("Scale", PAGE)
-RESTORE, _ = manual_commands("Restore", PAGE)
+_, INSTALL, STATUS, GREET = manual_commands("Install the chart")
+(UPDATE,) = manual_commands("Update the release")
+(GROW,) = manual_commands("Scale the release")
+RESTORE, _ = manual_commands("Restore the release")
 UPGRADE = UPDATE.partition(" --set")[0]
 WAIT = "--wait --wait-for-jobs"
 
@@ -108,7 +107,7 @@ def test_two_releases_in_one_namespace_work_as_their_notes_say(pods: Releases) -
         secure.replace("rediss:", "redis:").replace("@cache", "@jobs"), "ping()"
     )
 
-    pods.follow(manual_commands("Uninstall", PAGE))
+    pods.follow(manual_commands("Uninstall"))
     assert {name.split("-")[0] for name in pods.objects("secrets") if "." not in name} == {"cache"}
     assert [*pods.objects("persistentvolumeclaims")] == ["data-cache-kvnode-0"]
     pods.check("kubectl exec cache-kvnode-0 -- kvclient set greeting hello")
@@ -141,7 +140,7 @@ def test_no_upgrade_replaces_a_secret(pods: Releases) -> None:
     assert pods.held_secrets() == held
 
     before = pods.secret(f"{NAME}-members")
-    pods.follow([*manual_commands("Change the certificates", "../reference/CONTAINERS.md")])
+    pods.follow([*manual_commands("Change the certificates")])
     changed = {key for key, _ in before.items() - pods.secret(f"{NAME}-members").items()}
     assert changed == {f"{id}.crt" for id in pods.ids}
     assert_serves(pods, 3)
@@ -172,14 +171,14 @@ def test_three_five_three_and_five_members(pods: Releases) -> None:
         pods.broken.clear()
 
         pods.await_job(f"helm rollback jobs 2 {WAIT}", f"{NAME}-2, {NAME}-3-v3, {NAME}-4-v2.")
-        pods.follow(manual_commands("Replace a volume", PAGE))
+        pods.follow(manual_commands("Replace a pod's volume"))
         assert_serves(pods, 5)
     pods.check(f"{STATUS}  # prints 5 of 5 members up")
 
 
 def test_rendered_templates_with_an_existing_secret(tmp_path: Path, clusters: list[Cluster]) -> None:
     clusters.append(pods := Releases(tmp_path))
-    create, apply = manual_commands("Your own password", PAGE)
+    create, apply = manual_commands("Your own password")
     pods.await_job(apply, "Waiting for the Secret jobs-password")
     pods.await_job(create, "All pods are up to date")
     pods.log_in("jobs-password")
@@ -205,7 +204,7 @@ def test_rendered_templates_with_an_existing_secret(tmp_path: Path, clusters: li
 
 def test_the_chart_is_a_dependency_twice(tmp_path: Path, clusters: list[Cluster]) -> None:
     clusters.append(pods := Releases(tmp_path, "shop-cache", name="shop-queue"))
-    heading, queue = manual_commands("As a dependency", PAGE, "yaml")
+    heading, queue = manual_commands("As a dependency", "yaml")
     pod = """\
 apiVersion: v1
 kind: Pod
@@ -223,8 +222,7 @@ spec:
     files = {
         "Chart.yaml": "\n".join(chart),
         "values.yaml": "global: {a: b}\nqueue: {enabled: true, image: kvnode}\ncache: {image: kvnode, replicas: 1}",
-        "templates/app.yaml": pod
-        + "".join(f"      {x}\n" for x in manual_commands("As a dependency", PAGE, "gotemplate")),
+        "templates/app.yaml": pod + "".join(f"      {x}\n" for x in manual_commands("As a dependency", "gotemplate")),
     }
     (tmp_path / "shop/templates").mkdir(parents=True)
     for name, text in files.items():
@@ -244,7 +242,7 @@ def write_bucket_env(pods: Releases, s3: S3Server) -> None:
 def test_a_restore_runs_once_and_can_be_canceled(s3: S3Server, pods: Releases) -> None:
     write_bucket_env(pods, s3)
     members = pods.uids()
-    pods.follow(manual_commands("Archive", PAGE))
+    pods.follow(manual_commands("Archive the release"))
     archive_greeting(pods, "good")
     seq = max(pods.info(id)["commit_seq"] for id in pods.ids)
     archive_greeting(pods, "mistake")
@@ -305,17 +303,17 @@ def test_a_backup_on_a_volume_and_a_survivor_are_restored(pods: Releases) -> Non
 
 def test_a_new_site_needs_only_the_bucket_and_never_starts_empty(s3: S3Server, pods: Releases) -> None:
     write_bucket_env(pods, s3)
-    pods.follow(manual_commands("Archive", PAGE))
-    password = pods.run(*manual_commands("Add a user", PAGE)).stdout.strip()
+    pods.follow(manual_commands("Archive the release"))
+    password = pods.run(*manual_commands("Add a user")).stdout.strip()
     archive_greeting(pods, "last")
-    pods.follow([*manual_commands("Uninstall", PAGE), "kubectl delete secret bucket"])
+    pods.follow([*manual_commands("Uninstall"), "kubectl delete secret bucket"])
 
-    create, install = manual_commands("Restore at a new site", PAGE)
+    create, install = manual_commands("Restore at a new site")
     pods.check(create)
     pods.await_job(f"{install.replace(WAIT, '')},restore.arguments={s3.url}x", "changed nothing")
     pods.await_job(f"{UPGRADE} --set restore.name=,restore.arguments=", "has no data yet")
     assert f"{NAME}-members" not in pods.objects("secrets")
-    pods.follow([*manual_commands("Uninstall", PAGE), install])
+    pods.follow([*manual_commands("Uninstall"), install])
     pods.log_in()
     assert_serves(pods, 3, b"last")
     assert pods.through_url(f"redis://app:{password}@{NAME}:6379", "get('greeting')") == "b'last'"

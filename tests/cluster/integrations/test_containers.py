@@ -30,7 +30,7 @@ def test_compose(tmp_path: Path, clusters: list[Cluster]) -> None:
     compose.check_client_config("A")
 
     # Another container finds each leader, and so does the host once it has the names.
-    sentinels = re.findall(r"`(node-\w:23\d+)`", (ROOT / "docs/operate/DEPLOYMENT.md").read_text())
+    sentinels = re.findall(r"`(node-\w:23\d+)`", (ROOT / "docs/guide/DEPLOYMENT.md").read_text())
     assert compose.count_through_sentinels(sentinels, "A") == 1
     compose.stop(leader := compose.wait_for_leader())
     assert compose.count_through_sentinels(sentinels, "A") == 2

@@ -39,7 +39,7 @@ def node_files(machines: Systemd) -> dict[Path, bytes]:
 
 def replace(machines: Systemd, old: str, new: str, host: str) -> None:
     machines.add_machine(new, host)
-    text = "\n".join(manual_commands("Replace a machine", "MEMBERS.md"))
+    text = "\n".join(manual_commands("Replace a machine"))
     machines.follow(text.replace(" E", f" {new}").replace(" C ", f" {old} ").replace("10.0.0.9", host).splitlines())
 
 
@@ -63,8 +63,8 @@ def test_all_founders_are_replaced_and_no_member_ever_needs_new_files(tmp_path: 
     first = node_files(machines)
     machines.add_machine("D", "10.0.0.4")
     machines.check("kvnode member add D=10.0.0.44:3000 --no-wait")
-    machines.follow(manual_commands("Add a member", "MEMBERS.md"))
-    machines.follow(manual_commands("Remove a member", "MEMBERS.md"))
+    machines.follow(manual_commands("Add a member"))
+    machines.follow(manual_commands("Remove a member"))
     machines.check("kvnode member replace C X=10.0.0.44:3000 --no-wait && kvnode member remove X")
     assert node_files(machines) == first
 

@@ -11,7 +11,6 @@ import yaml
 
 from tests.support.cluster.containers import COMPOSE
 from tests.support.cluster.deployed_archive import (
-    ACCESS_PAGE,
     ARCHIVE_UNIT,
     ArchivedCompose,
     ArchivedMachines,
@@ -46,14 +45,14 @@ def test_a_site_and_its_folders_are_lost(tmp_path: Path, s3: S3Server, clusters:
     assert written <= {"/dev/null", "/dev/tty", f"{old.directory}/names.log"}
 
     clusters.append(new := ArchivedMachines(tmp_path / "new"))
-    new.follow(manual_commands("Create the configuration", new.page))
+    new.follow(manual_commands("Create the configuration"))
     new.log_in()
     write_archive_env(new, s3.url, s3.variables())
-    new.follow(manual_commands("1. Prepare the restore", "RESTORE.md"))
+    new.follow(manual_commands("1. Prepare the restore"))
     new.follow([restore_command("The site is lost"), "sh push.sh"])
     restore_servers(new)
     new.check("kvclient --user app --password-file ../../old/kvnode-cluster/app.password get greeting  # prints last")
-    add_user, *others = manual_commands("Run the archiver", "BACKUP.md")
+    add_user, *others = manual_commands("Run the archiver")
     new.follow([f"{add_user} --replace", *others])
     archive_greeting(new, "rebuilt")
     identity = new.info("A")["cluster_identity"]
@@ -87,7 +86,7 @@ def test_the_unit_outlives_a_restore_its_credentials_and_its_addresses(tmp_path:
     archive_greeting(machines, "rotated")
 
     machines.add_machine("E", "10.0.0.9")
-    machines.follow(manual_commands("Replace a machine", "MEMBERS.md"))
+    machines.follow(manual_commands("Replace a machine"))
     archive_greeting(machines, "moved")
     machines.follow([RESTART])
     archive_greeting(machines, "rebooted")
@@ -117,7 +116,7 @@ def require_client_certificates(deployment: Deployment) -> None:
         file.write_text('tls_client_certificates = "required"\n' + file.read_text())
     deployment.start()
     deployment.wait_for_leader()
-    (issue,) = manual_commands("Client certificates", ACCESS_PAGE)
+    (issue,) = manual_commands("Client certificates")
     deployment.check(f"cd {operator.parent.relative_to(deployment.working_directory)}; {issue}")
 
 
@@ -130,16 +129,16 @@ def test_the_unit_of_0_5_0_is_replaced_by_one_whose_access_can_be_revoked(
     if needs_certificate:
         require_client_certificates(machines)
     write_archive_env(machines, tmp_path / "archive", {"ARCHIVE_INTERVAL": "2s"})
-    add_user, *others, start = manual_commands("Run the archiver", "BACKUP.md")
+    add_user, *others, start = manual_commands("Run the archiver")
     machines.follow([add_user, *others])
     (unit := tmp_path / ARCHIVE_UNIT.name).write_text(release_file("0.5.0", f"deploy/systemd/{ARCHIVE_UNIT.name}"))
     machines.follow([start])
     archive_greeting(machines, "old unit")
 
-    install, *restart = manual_commands("Upgrade from 0.5.0", ACCESS_PAGE)[:3]
+    install, *restart = manual_commands("Upgrade from 0.5.0")[:3]
     machines.check(install)
     if needs_certificate:
-        unit.write_text(unit.read_text() + "\n".join(manual_commands("Client certificates", ACCESS_PAGE, "ini")))
+        unit.write_text(unit.read_text() + "\n".join(manual_commands("Client certificates", "ini")))
     machines.follow(restart)
     archive_greeting(machines, "new unit")
     archiver = machines.archiver
@@ -147,7 +146,7 @@ def test_the_unit_of_0_5_0_is_replaced_by_one_whose_access_can_be_revoked(
     for secret in ("PRIVATE KEY", machines.credentials["password"]):
         assert not [name for name in archiver.files() - CERTIFICATE if secret in (archiver.folder / name).read_text()]
 
-    machines.follow([*manual_commands("Revoke it", ACCESS_PAGE), "kvclient set greeting confidential"])
+    machines.follow([*manual_commands("Revoke it"), "kvclient set greeting confidential"])
     eventually(lambda: "password" in archiver.log.read_text(), "the archiver is refused", poll_s=0.2)
     archived = b"".join(path.read_bytes() for path in (tmp_path / "archive").glob("*/log/*.log"))
     assert (b"new unit" in archived, b"confidential" in archived) == (True, False)
@@ -167,7 +166,7 @@ def test_compose_of_0_5_0_moves_to_a_client_certificate(tmp_path: Path, clusters
     archive_greeting(compose, "old file")
     assert "backup.key, which cannot be revoked" in compose.archiver.log.read_text()
 
-    override = "\n".join(manual_commands("Client certificates", ACCESS_PAGE, "yaml"))
+    override = "\n".join(manual_commands("Client certificates", "yaml"))
     compose.definitions = [COMPOSE, yaml.safe_load(override)]
     compose.follow(["docker compose up --build --wait"])
     archive_greeting(compose, "new file")

@@ -41,7 +41,7 @@ def test_a_secured_cluster_recovers_from_a_lost_quorum(tmp_path: Path, clusters:
     machines.check(restore_command("quorum is lost"))
     restore_servers(machines)
     machines.add_machine("D", "10.0.0.4")
-    machines.follow(manual_commands("Add a member", "MEMBERS.md"))
+    machines.follow(manual_commands("Add a member"))
     machines.check("kvclient --node 10.0.0.4:3000 get greeting  # prints goodbye")
     machines.check('test "$KVCLIENT_NODES" = 10.0.0.3:3000,10.0.0.4:3000')
 

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.deployed_archive import ACCESS_PAGE
 from tests.support.cluster.deployments import DEPLOY, manual_commands
 from tests.support.cluster.harness import node_environment, program
 
@@ -70,7 +69,7 @@ def test_compose_accepts_the_file(checkout: Path) -> None:
     operator = checkout / "deploy/compose/kvnode-cluster/operator"
     assert {Path(each["file"]) for each in config["secrets"].values()} == {operator / name for name in ARCHIVER_FILES}
 
-    override = "\n".join(manual_commands("Client certificates", ACCESS_PAGE, "yaml"))
+    override = "\n".join(manual_commands("Client certificates", "yaml"))
     (checkout / "deploy/compose/compose.override.yaml").write_text(override)
     config = json.loads(output("cd deploy/compose; docker-compose config --format json", checkout))
     mounted = {each["source"] for each in config["services"]["archive"]["secrets"]}

@@ -1,4 +1,4 @@
-"""Runs HAProxy with the configuration in docs/operate/DEPLOYMENT.md. Only the addresses differ."""
+"""Runs HAProxy with the configuration in docs/reference/PROXIES.md. Only the addresses differ."""
 
 from __future__ import annotations
 

@@ -51,7 +51,7 @@ def test_a_public_service_passes_its_probe_and_serves_its_application(name, tmp_
 
 @pytest.mark.parametrize(("path", "owner"), [("/data", REDIS_USER), ("/bitnami/redis/data", 0)])
 def test_the_guides_service_takes_over_a_volume_of_redis(path, owner, tmp_path, volume):
-    service = yaml.safe_load(blocks("docs/start/REPLACE_REDIS.md", "yaml")[0].replace("${PASSWORD}", "pw"))
+    service = yaml.safe_load(blocks("docs/guide/MIGRATION.md", "yaml")[0].replace("${PASSWORD}", "pw"))
     service = service["services"]["redis"]
     left_by_redis(volume, appendonly=True)
     give_to(volume, owner)
@@ -76,7 +76,7 @@ def test_a_backup_that_root_has_copied_to_the_volume_is_restored(tmp_path, volum
         done = container.run("sh", "-c", "kvnode backup /dev/shm/b && cp /dev/shm/b /data/kvnode-data/kvnode.backup")
         assert done.returncode == 0, done.stderr
         container.run("redis-cli", "set", "key", "new")
-    (restore,) = re.findall(r"run --rm redis (restore .*)", "".join(blocks("docs/start/REPLACE_REDIS.md", "sh")))
+    (restore,) = re.findall(r"run --rm redis (restore .*)", "".join(blocks("docs/reference/REDIS_SERVER.md", "sh")))
     with Container(tmp_path, restore.split(), volumes={"/data": volume}) as container:
         assert container.wait_for_exit() == 0, container.log
     with Container(tmp_path, volumes={"/data": volume}) as container:

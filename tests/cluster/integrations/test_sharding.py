@@ -1,4 +1,4 @@
-"""Runs the files in deploy/sharding in front of two secured clusters, set up as docs/operate/SHARDING.md says."""
+"""Runs the files in deploy/sharding in front of two secured clusters, set up as docs/reference/PROXIES.md says."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ HAPROXY, NUTCRACKER = shutil.which("haproxy", path=PATH), shutil.which("nutcrack
 pytestmark = pytest.mark.skipif(not (HAPROXY and NUTCRACKER), reason="haproxy or nutcracker is not installed")
 
 FILES = ROOT / "deploy/sharding"
-MANUAL = (ROOT / "docs/operate/SHARDING.md").read_text()
+MANUAL = (ROOT / "docs/reference/PROXIES.md").read_text()
 PASSWORD, HEALTH_PASSWORD = "app-0123456789abcdef", "health-0123456789abcdef"
 
 

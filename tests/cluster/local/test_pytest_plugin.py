@@ -12,7 +12,7 @@ from tests.support.cluster.manual import blocks
 PLUGIN = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"]["pytest11"]["kvnode"]
 PYTEST = "-m", "pytest", "--strict-markers", "--disable-plugin-autoload", "-p", "xdist", "-p", PLUGIN
 """The plugin is named because kvnode may not be installed. tests/install checks that pytest finds it in a wheel."""
-TESTS, PROGRAM = blocks("docs/use/LOCAL_CLUSTER.md", "python")
+TESTS, FAILOVER, PROGRAM = blocks("docs/guide/LOCAL_CLUSTER.md", "python")
 
 FIXTURE_TESTS = """
 import pytest, redis
@@ -102,9 +102,8 @@ def test_the_example_program_keeps_its_data(tmp_path):
     assert [run_application(tmp_path, "-c", PROGRAM) for _ in range(2)] == ["This is run 1\n", "This is run 2\n"]
 
 
-def test_the_readme_example_runs_without_warnings(tmp_path):
-    (example,) = blocks("README.md", "python")
-    assert run_application(tmp_path, "-X", "dev", "-c", example) == ""
+def test_the_failover_example_runs_without_warnings(tmp_path):
+    assert run_application(tmp_path, "-X", "dev", "-c", FAILOVER) == ""
 
 
 def test_keys_are_flushed_markers_combine_and_a_failure_shows_the_server_log(tmp_path):

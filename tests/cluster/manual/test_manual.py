@@ -10,9 +10,10 @@ from contextlib import suppress
 from kvnode.cli.timestamps import parse_moment
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import ROOT, Cluster, free_ports, program
-from tests.support.cluster.manual import blocks, with_ports_of
+from tests.support.cluster.manual import blocks, section_blocks, with_ports_of
 
 SHELL_PROMPT = "127.0.0.1:3000> "
+TOUR = "Start a cluster", "Kill a node", "Inspect the log"
 WAIT_FOR_ALL = "until [ $(kvnode status | grep -c ' 0  ok$') = 3 ]; do sleep 0.5; done"
 
 
@@ -64,21 +65,26 @@ def as_script(transcript):
                 yield "until kvnode status --writes > /dev/null; do sleep 0.5; done"
 
 
-def script_of(*pages):
-    return "\n".join(as_script("".join(block for page in pages for block in blocks(page, "console"))))
+def transcript_of(*headings):
+    return "".join(block for heading in headings for block in section_blocks(heading, "console"))
 
 
-def test_the_readme_example_shows_a_killed_node_catching_up(tmp_path):
-    script = script_of("README.md").replace("kvnode recover", "kvclient raw FLUSHALL\nkvnode recover")
-    output = run_script(tmp_path, script)
+def script_of(*headings):
+    return "\n".join(as_script(transcript_of(*headings)))
+
+
+def test_every_command_of_the_readme_works_when_it_is_followed_from_the_top(tmp_path):
+    (outside,) = re.findall(r"(?ms)^```\n(make.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"))
+    assert [line.split()[:2] for line in outside.splitlines()] == [["make", "run"], ["make", "test"]]
+    output = run_script(tmp_path, "\n".join(as_script("".join(blocks("README.md", "console")))))
     assert 'node=B event="caught up"' in output
     assert re.search(r"SET +color green\n.*UPD +color blue\n(.*\n)*.*SET +size large\n", output)
-    assert re.search(r"Recovered 2 keys\.\n(.*\n)*blue\n", output)
+    assert re.search(r"Recovered 2 keys\.\n(.*\n)*green\n", output)
 
 
 def test_the_development_node_serves_alone_and_keeps_its_data(tmp_path):
     port, peer_port = free_ports(2)
-    transcript = "".join(blocks("docs/start/INSTALL.md", "console")).replace("6379", str(port))
+    transcript = transcript_of("Run one node for development").replace("6379", str(port))
     command, url, write, _ = (line.removeprefix("$ ") for line in transcript.splitlines())
     start = f"{command}/{peer_port} > url &\nuntil grep -sx {url} url; do sleep 0.2; done"
     read = f'test "$(kvclient --node {url} get greeting)" = hello'
@@ -88,27 +94,28 @@ def test_the_development_node_serves_alone_and_keeps_its_data(tmp_path):
 
 def test_the_tour_repairs_a_corrupt_log(tmp_path):
     script = f"""
-        {script_of("docs/start/GETTING_STARTED.md")}
+        {script_of(*TOUR)}
         printf X | dd of=data/B/00000000000000000001.log bs=1 seek=209 conv=notrunc status=none
         kvnode verify data/B | grep -v OK
         kvnode start --id B --data data/B &
         {WAIT_FOR_ALL}
         kvnode inspect-log --diff data/A data/B
         kill $!; wait
-        {script_of("docs/operate/INSPECT_LOG.md", "docs/use/KVCLIENT.md")}
+        {script_of("The history of a key", "kvclient", "Shell")}
     """
     before, _, after = run_script(tmp_path, script).partition("healed: the log is whole again")
     for text in ("checksum mismatch", "`kvnode start` would enter repair mode"):
         assert text in before
-        assert text in "".join(blocks("docs/operate/INSPECT_LOG.md", "text"))
-    for output in (before, after, "".join(blocks("docs/start/GETTING_STARTED.md", "console"))):
+        assert text in "".join(blocks("docs/reference/STATUS.md", "text"))
+    for output in (before, after, transcript_of(*TOUR)):
         assert "both logs end there and are identical" in output
 
 
 def test_the_python_examples_work(make_cluster):
     cluster = started(make_cluster())
     names = {}  # Later examples continue the earlier ones.
-    for example in blocks("docs/use/CLIENTS.md", "python") + blocks("docs/use/KVCLIENT.md", "python"):
+    headings = "Any client, at any node", "kvclient", "Python library", "From Python"
+    for example in (block for heading in headings for block in section_blocks(heading, "python")):
         exec(with_ports_of(cluster, example), names)
     names["client"].close()
     assert (names["job"], names["message"].data) == (b"resize:17", b"4711")
@@ -116,7 +123,7 @@ def test_the_python_examples_work(make_cluster):
 
 
 def test_a_local_cluster_is_restored(tmp_path):
-    restore_and_start = blocks("docs/operate/RESTORE.md", "sh")[-1].strip()
+    restore_and_start = section_blocks("Restore a local cluster", "sh")[0].strip()
     script = f"""
         kvnode cluster > cluster.log &
         kvnode status --wait 200
@@ -132,7 +139,7 @@ def test_a_local_cluster_is_restored(tmp_path):
 
 
 def test_the_runbook_undoes_each_mistake(tmp_path):
-    save, undo, merge, replace, from_backup = (block.strip() for block in blocks("docs/operate/RECOVER.md", "sh"))
+    save, undo, merge, replace, from_backup = (block.strip() for block in blocks("docs/guide/RECOVER.md", "sh")[:5])
     assert all(re.fullmatch("kvnode recover.*", each) for each in (save, undo, merge, replace, from_backup))
     is_paid = 'test "$(kvclient get order:1)" = paid'
     script = f"""
@@ -152,7 +159,7 @@ def test_the_runbook_undoes_each_mistake(tmp_path):
 
 def test_the_past_returns_as_the_manual_says(tmp_path):
     port, peer_port = free_ports(2)
-    examples = blocks("docs/operate/BRANCH.md", "sh")
+    examples = (section_blocks(each, "sh")[0] for each in ("Look at the past", "Rehearse a restore", "Fill staging"))
     look, rehearse, stage = (block.strip().replace("s3://bucket/prod", "archive") for block in examples)
     script = f"""
         kvnode cluster > cluster.log &
@@ -170,7 +177,7 @@ def test_the_past_returns_as_the_manual_says(tmp_path):
 
 
 def test_a_cache_is_declared_evicted_and_undeclared(tmp_path):
-    by_database, by_pattern, undeclare = (block.strip() for block in blocks("docs/use/CACHE.md", "sh"))
+    by_database, by_pattern, undeclare = (block.strip() for block in blocks("docs/guide/CACHE.md", "sh"))
     script = f"""
         pages() {{ for n in $(seq 30); do echo SETRANGE $1$n 100000 x; echo EXPIRE $1$n 3600; done; }}
         fill() {{ pages $2 | kvclient --db $1 shell --fail; }}
@@ -183,6 +190,15 @@ def test_a_cache_is_declared_evicted_and_undeclared(tmp_path):
         {undeclare}; fill 0 cache:new: 2>&1 | grep OOM
     """
     run_script(tmp_path, script)
+
+
+def test_a_setting_is_changed_and_read(tmp_path):
+    script = f"""
+        kvnode cluster > cluster.log &
+        {WAIT_FOR_ALL}
+        {section_blocks("Settings", "sh")[0]}
+    """
+    assert "4GiB" in run_script(tmp_path, script).splitlines()
 
 
 def test_the_time_examples_are_the_same_time():

@@ -1,4 +1,4 @@
-"""Runs the script and the caller of docs/use/RETRIES.md through a proxy that loses replies."""
+"""Runs the script and the caller of docs/reference/RETRIES.md through a proxy that loses replies."""
 
 import socket
 from contextlib import closing, suppress
@@ -13,8 +13,8 @@ from tests.support.cluster.fixtures import started
 from tests.support.cluster.manual import blocks, with_ports_of
 from tests.support.cluster.proxy import READ_BYTES, Proxy
 
-(SCRIPT,) = blocks("docs/use/RETRIES.md", "lua")
-(PROGRAM,) = blocks("docs/use/RETRIES.md", "python")
+(SCRIPT,) = blocks("docs/reference/RETRIES.md", "lua")
+(PROGRAM,) = blocks("docs/reference/RETRIES.md", "python")
 
 
 class LosingProxy(Proxy):

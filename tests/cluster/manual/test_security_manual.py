@@ -1,4 +1,4 @@
-"""Follows docs/operate/SECURITY.md to secure a running cluster and rotate its credentials while clients write."""
+"""Follows the manual to secure a running cluster and rotate its credentials while clients write."""
 
 import os
 import re
@@ -15,9 +15,11 @@ from redis.retry import Retry
 
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import ROOT, Cluster, eventually, node_environment, program
+from tests.support.cluster.manual import sections
 
-PAGE = (ROOT / "docs/operate/SECURITY.md").read_text(encoding="utf-8")
-PROCEDURES = PAGE[PAGE.index("## Secure a running cluster") : PAGE.index("## Your own CA")]
+PAGE = (ROOT / "docs/guide/SECURITY.md").read_text(encoding="utf-8")
+HEADINGS = "Secure a running cluster", "Renew certificates", "Replace the CA"
+PROCEDURES = "".join(next(sections(each)) for each in HEADINGS)
 
 
 class Operator(Cluster):

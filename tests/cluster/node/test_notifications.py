@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually, node_environment, program
-from tests.support.cluster.manual import blocks
+from tests.support.cluster.manual import section_blocks
 
 NAME = "notify-keyspace-events"
 SESSION = "spring:session:sessions:expires:"
@@ -41,7 +41,7 @@ def kvnode(*arguments):
 
 def test_the_example_in_the_manual_works(make_cluster, capsys):
     host, port = started(make_cluster("A")).address("A")
-    (example,), names = blocks("docs/use/NOTIFICATIONS.md", "python"), {}
+    (example,), names = section_blocks("Keyspace notifications", "python"), {}
     exec(example.replace("port=3001", f"{host!r}, {port}"), names)
     names["client"].close()
     assert f"# {capsys.readouterr().out.strip()}\n" in example

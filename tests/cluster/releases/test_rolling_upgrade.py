@@ -1,4 +1,4 @@
-"""The procedures of docs/operate/UPGRADES.md with real released nodes, while clients write to every member."""
+"""The procedures of docs/guide/MEMBERS.md with real released nodes, while clients write to every member."""
 
 import subprocess
 from functools import partial

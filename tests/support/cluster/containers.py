@@ -116,7 +116,7 @@ class Containers(Deployment):
 
 
 class Compose(Containers):
-    heading = "Docker Compose"
+    headings = ("Docker Compose",)
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory, "ABC")

@@ -18,12 +18,11 @@ from tests.support.cluster.deployments import CONFIG, DEPLOY, Deployment, System
 from tests.support.cluster.harness import HANG_S, eventually
 
 ARCHIVE_UNIT = DEPLOY / "systemd/kvnode-archive.service"
-ACCESS_PAGE = "../reference/ARCHIVER_ACCESS.md"
 
 
 def write_archive_env(deployment: Deployment, location: object, variables: Mapping[str, str]) -> None:
     """Write the manual's file, with `variables` in the place of its keys."""
-    shown = dict(line.split()[1].split("=") for line in manual_commands("Set up the archive", "BACKUP.md", "bash"))
+    shown = dict(line.split()[1].split("=") for line in manual_commands("Set up the archive", "bash"))
     values = {name: value for name, value in shown.items() if "KEY" not in name}
     values |= {"ARCHIVE_LOCATION": str(location), **variables}
     lines = [f"export {name}={shlex.quote(value)}\n" for name, value in values.items()]

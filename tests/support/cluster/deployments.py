@@ -1,4 +1,4 @@
-"""Follows the pages in docs/operate, and runs the nodes that the files in deploy/ define as plain processes.
+"""Follows the manual, and runs the nodes that the files in deploy/ define as plain processes.
 
 These classes stand in for SSH, systemd, Docker and the kubelet. They take each node's command, variables, files and
 probes from the shipped files. Paths are mapped to a temporary directory, and hostnames and ports to loopback.
@@ -31,6 +31,7 @@ from tests.support.cluster.harness import (
     node_environment,
     program,
 )
+from tests.support.cluster.manual import PAGES, section_blocks
 from tests.support.cluster.preloaded_resolver import PreloadedResolver
 from tests.support.cluster.servers import install_ssh, set_server
 from tests.support.releases import release_environment
@@ -42,32 +43,26 @@ needs_tracing = pytest.mark.skipif(
     not (shutil.which("strace") and shutil.which("systemd-analyze")), reason="needs strace and systemd"
 )
 PRINTED = {
-    ("BACKUP.md", "Check the archive"): {"kvnode status": "Archive"},
-    ("DEPLOYMENT.md", "Kubernetes"): {"kvnode status --wait 60": "3 of 3 members up"},
-    ("MEMBERS.md", "Remove a member"): {"kvnode member remove D": "Removed D"},
-    ("THREE_MACHINES.md", "Start and check"): {"kvnode status --wait 60": "3 of 3 members up"},
-    ("THREE_MACHINES.md", "Kill a node"): {
+    "Check the archive": {"kvnode status": "Archive"},
+    "Kubernetes with your own folders": {"kvnode status --wait 60": "3 of 3 members up"},
+    "Remove a member": {"kvnode member remove D": "Removed D"},
+    "Start and check": {"kvnode status --wait 60": "3 of 3 members up"},
+    "Kill a node": {
         "kvclient get greeting": "hello",
         "kvnode status": "2 of 3 members up",
         "kvclient --node 10.0.0.1:3000 get greeting": "goodbye",
     },
-    ("UPGRADES.md", "Finish"): {"kvnode upgrade finish": "has risen"},
-    ("../reference/CONTAINERS.md", "Adopt the manifests of 0.4.0"): {"kvnode upgrade finish": f"from 3 to {SUPPORTED}"},
+    "Finish the upgrade": {"kvnode upgrade finish": "has risen"},
+    "Adopt the manifests of 0.4.0": {"kvnode upgrade finish": f"from 3 to {SUPPORTED}"},
 }
 """What the shell commands of a page's section must print."""
 
 
-def manual_commands(heading: str, page: str = "DEPLOYMENT.md", language: str = "sh") -> list[str]:
-    """Return the commands of a section, or of all sections if `heading` is empty.
-
-    Those in PRINTED get the comment `# prints TEXT`, which `Deployment.check` asserts."""
-    text = (ROOT / "docs/operate" / page).read_text()
-    if not heading:
-        return [line for each in re.findall(r"(?m)^## (.*)", text) for line in manual_commands(each, page, language)]
-    text = text.split(f"\n## {heading}\n")[1].partition("\n## ")[0]
-    lines = "".join(re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)).replace("\\\n", "").splitlines()
+def manual_commands(heading: str, language: str = "sh", pages: list[Path] = PAGES) -> list[str]:
+    """Return the commands of a section. Those in PRINTED get the comment `# prints TEXT`, which `check` asserts."""
+    lines = "".join(section_blocks(heading, language, pages)).replace("\\\n", "").splitlines()
     if language == "sh":
-        for command, printed in PRINTED.get((page, heading), {}).items():
+        for command, printed in PRINTED.get(heading, {}).items():
             lines[lines.index(command)] += f"  # prints {printed}"
     return lines
 
@@ -103,10 +98,9 @@ def assert_unit_allows(unit: Path, trace: str) -> set[str]:
 class Deployment(Cluster):
     """A cluster that is set up by following a page of the manual.
 
-    `follow` runs the commands of the manual's section `heading`. `perform` emulates those that need the platform."""
+    `follow` runs the commands of the manual's `headings`. `perform` emulates those that need the platform."""
 
-    page = "DEPLOYMENT.md"
-    heading = ""
+    headings: tuple[str, ...] = ()
 
     def __init__(self, directory: Path, hosts: dict[str, str]) -> None:
         directory.mkdir(exist_ok=True)
@@ -188,7 +182,8 @@ class Deployment(Cluster):
         self.printed += done.stdout
 
     def follow(self, commands: list[str] | None = None) -> None:
-        for line in manual_commands(self.heading, self.page) if commands is None else commands:
+        default = (line for heading in self.headings for line in manual_commands(heading))
+        for line in default if commands is None else commands:
             if line.startswith("cd "):
                 self.working_directory /= line.removeprefix("cd ")
             elif line.startswith(". "):
@@ -219,7 +214,10 @@ class Deployment(Cluster):
 
 
 class Systemd(Deployment):
-    page = "THREE_MACHINES.md"
+    headings = (
+        *("Install on the servers", "Ports and firewall", "Create the configuration", "Start and check"),
+        *("Add an application user", "Kill a node"),
+    )
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory, {id: f"127.0.40.{number}" for number, id in enumerate("ABC", 1)})

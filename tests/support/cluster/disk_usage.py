@@ -1,4 +1,4 @@
-"""Measure the peak size of a data directory while its keys are overwritten, for docs/operate/SIZING.md."""
+"""Measure the peak size of a data directory while its keys are overwritten, for docs/reference/SIZING.md."""
 
 import os
 import tempfile

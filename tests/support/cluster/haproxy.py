@@ -19,7 +19,7 @@ from tests.support.cluster.manual import blocks
 
 HAPROXY = shutil.which("haproxy", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
 needs_haproxy = pytest.mark.skipif(HAPROXY is None, reason="haproxy is not installed")
-(CONFIGURATION,) = blocks(ROOT / "docs/operate/DEPLOYMENT.md", "haproxy")
+CONFIGURATION = blocks(ROOT / "docs/reference/PROXIES.md", "haproxy")[0]
 
 
 class Proxy:

@@ -1,4 +1,4 @@
-"""Measure a client's median latency with a delay between the members, for the table in docs/operate/SIZING.md."""
+"""Measure a client's median latency with a delay between the members, for the table in docs/reference/SIZING.md."""
 
 import statistics
 import tempfile

@@ -1,4 +1,4 @@
-"""Measure how much a node's resident memory grows per key or element, for the table in docs/operate/SIZING.md."""
+"""Measure how much a node's resident memory grows per key or element, for the table in docs/reference/SIZING.md."""
 
 import tempfile
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Regenerates docs/operate/live-page.png from a real cluster: `python -m tests.support.cluster.page_screenshot`.
+"""Regenerates docs/guide/live-page.png from a real cluster: `python -m tests.support.cluster.page_screenshot`.
 
 It takes two minutes, which is the time that the charts cover. While a client writes, B is killed and restarted, and
 then C is killed. It needs chromium, chromedriver and pngquant, and looks best with the Inter font.
@@ -19,7 +19,7 @@ from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import ROOT, eventually
 from tests.support.cluster.load import load
 
-TARGET = ROOT / "docs/operate/live-page.png"
+TARGET = ROOT / "docs/guide/live-page.png"
 EVENTS_SHOWN = 5
 
 

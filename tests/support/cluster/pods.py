@@ -66,7 +66,7 @@ class Kubernetes(Containers):
     The harness's ids are the names of pods. Those in `broken` have no running container. `names` are those of the
     StatefulSets, of which the first is the harness's cluster."""
 
-    heading = "Kubernetes"
+    headings = ("Kubernetes with your own folders",)
 
     def __init__(self, directory: Path, names: Sequence[str] = (NAME,)) -> None:
         sites = [Site(NAMESPACE, name) for name in names]

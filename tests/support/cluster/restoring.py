@@ -30,16 +30,16 @@ def restore(cluster: Cluster, id: str, *sources: object) -> str:
 
 
 def follow_backup_page(machines: Systemd, heading: str) -> None:
-    machines.follow(manual_commands(heading, "BACKUP.md"))
+    machines.follow(manual_commands(heading))
 
 
 def restore_command(situation: str) -> str:
-    """Return the command in step 1 of RESTORE.md whose situation contains these words."""
-    (command,) = re.findall(rf"(?m)^\| .*{situation}.* \| `(.*)` \|$", (ROOT / "docs/operate/RESTORE.md").read_text())
+    """Return the command in step 1 of the restore whose situation contains these words."""
+    (command,) = re.findall(rf"(?m)^\| .*{situation}.* \| `(.*)` \|$", (ROOT / "docs/guide/BACKUP.md").read_text())
     return command
 
 
 def restore_servers(machines: Systemd) -> None:
-    """Run step 2 of RESTORE.md on the current machines."""
-    *steps, status = machines.unrolled(manual_commands("2. Restore the servers", "RESTORE.md"))
+    """Run step 2 of the restore on the current machines."""
+    *steps, status = machines.unrolled(manual_commands("2. Restore the servers"))
     machines.follow([*steps, f"{status}  # prints {len(machines.ids)} of {len(machines.ids)}"])

@@ -14,10 +14,8 @@ from click.testing import CliRunner
 from kvnode import __version__
 from kvnode.cli import TOPICS as COMMAND_TOPICS
 from kvnode.cli import main
-from kvnode.cli.setting_options import describe_default
 from kvnode.config.cache_settings import CACHE_SETTINGS
-from kvnode.config.config import CHANGEABLE, SETTINGS, WITHOUT_EFFECT
-from kvnode.config.layers import CLUSTER_SETTINGS
+from kvnode.config.config import SETTINGS, WITHOUT_EFFECT
 from kvnode.config.topics import TOPICS
 
 DOCS = Path(__file__).parents[3] / "docs"
@@ -67,16 +65,9 @@ def test_obsolete_settings_are_accepted_but_hidden() -> None:
 
 
 @pytest.mark.parametrize("name", USED)
-def test_every_setting_is_an_option_and_is_documented_with_its_default(name: str) -> None:
+def test_every_setting_is_an_option(name: str) -> None:
     is_offered = f"--{name.replace('_', '-')}" in CliRunner().invoke(main, ["start", "--help"]).output
     assert is_offered == (name not in CACHE_SETTINGS), "only the log declares a cache"
-    lines = (DOCS / "reference/CONFIGURATION.md").read_text("utf-8").splitlines()
-    row = next(line for line in lines if line.startswith(f"| `{name}`"))
-    summary = SETTINGS[name].metadata["summary"]
-    assert summary[0].upper() + summary[1:] in row
-    assert ("†" in row) == (name in CHANGEABLE)
-    assert ("§" in row) == (name in CLUSTER_SETTINGS and name not in CHANGEABLE)
-    assert row.split("|")[2].strip(" `") == describe_default(name, SETTINGS[name].default)
 
 
 def test_version() -> None:

@@ -25,7 +25,7 @@ def test_an_open_cluster_beyond_loopback_is_reported():
         "The release supports neither TLS nor users: B.",
         "No certificate, so both ports are plain: A.",
         "The default user needs no password: A (2 anonymous clients)."
-        ' Follow "Secure a running cluster" in docs/operate/SECURITY.md.',
+        ' Follow "Secure a running cluster" in docs/reference/TLS.md.',
     ]
 
 
@@ -48,6 +48,4 @@ def test_required_client_certificates_protect_an_open_default_user():
 )
 def test_the_warning_begins_30_days_before_expiry(left_s, expected):
     member = SECURED | {"tls_ca_expires": NOW_S + left_s}
-    assert warnings(member, member) == [
-        f"{line} Replace it as docs/operate/SECURITY.md describes." for line in expected
-    ]
+    assert warnings(member, member) == [f"{line} Replace it as docs/reference/TLS.md describes." for line in expected]

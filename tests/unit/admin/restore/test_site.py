@@ -1,4 +1,4 @@
-"""The procedures of BACKUP.md and RESTORE.md, on a whole site in virtual time."""
+"""The procedures of BACKUP.md, on a whole site in virtual time."""
 
 
 def test_the_archiver_follows_a_cluster_that_is_restored_from_its_archive(site):

@@ -63,11 +63,11 @@ def all_commands(group: click.Group) -> Iterator[tuple[str, click.Command]]:
 
 
 def test_every_command_and_option_has_a_help_and_is_in_the_docs() -> None:
-    page = (Path(__file__).parents[4] / "docs/reference/KVCLIENT.md").read_text()
+    page = (Path(__file__).parents[4] / "docs/reference/CLI.md").read_text()
     for name, command in all_commands(main):
         assert command.help, name
         assert len(command.get_short_help_str(limit=200).split("\n")[0]) < 60, name
-        assert f"`{name}" in page, name
+        assert f"### kvclient {name}\n" in page, name
         for parameter in command.params:
             if isinstance(parameter, click.Option):
                 assert parameter.help, (name, parameter.name)

@@ -49,7 +49,9 @@ CALLER = load(call="return redis.pcall(unpack(args))", may="return redis.acl_che
 
 
 def test_the_example_in_the_manual_works():
-    source = re.search(r"```lua\n(.*?)```", (Path(__file__).parents[4] / "docs/use/FUNCTIONS.md").read_text(), re.S)[1]
+    source = re.search(
+        r"```lua\n(.*?)```", (Path(__file__).parents[4] / "docs/reference/FEATURES.md").read_text(), re.S
+    )[1]
     requests = [b"FUNCTION", b"LOAD", source.encode()], "SET apples 5", *["FCALL take 1 apples 3"] * 2
     assert pipeline(led_by("A").client("B"), *requests) == [b"stock", b"OK", 2, "-SOLDOUT too few left"]
 

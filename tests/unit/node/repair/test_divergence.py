@@ -122,7 +122,7 @@ def test_nothing_is_truncated_until_a_quorum_agrees(wrong: str) -> None:
     assert error["seq"] == 7
     assert error["verdict"] == (
         "no quorum agrees on one log, so nothing is truncated; unreachable or non-voting members: B"
-        " (see docs/operate/TROUBLESHOOTING.md)"
+        " (see docs/guide/TROUBLESHOOTING.md)"
     )
     cluster.run(60_000)
     assert len(errors(cluster.hosts["A"])) == 2  # The error is repeated at a low rate.
@@ -179,7 +179,7 @@ def test_divergence_between_two_nodes_is_reported_but_not_resolved() -> None:
     cluster.run(5000)
     assert [error["verdict"] for error in errors(cluster.hosts["A"])] == [
         "no quorum agrees on one log, so nothing is truncated; unreachable or non-voting members: none"
-        " (see docs/operate/TROUBLESHOOTING.md)"
+        " (see docs/guide/TROUBLESHOOTING.md)"
     ]
     assert cluster.hosts["B"].log.last_seq == 5
 

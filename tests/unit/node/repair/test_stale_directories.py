@@ -195,7 +195,7 @@ def test_nothing_is_truncated_without_a_quorum_and_missing_members_are_logged() 
     verdicts = [each["verdict"] for host in cluster.hosts.values() for each in host.logged("histories differ")]
     assert set(verdicts) == {
         "no quorum agrees on one log, so nothing is truncated; unreachable or non-voting members: B"
-        " (see docs/operate/TROUBLESHOOTING.md)"
+        " (see docs/guide/TROUBLESHOOTING.md)"
     }
     cluster.start("B")
     cluster.run(5000)
