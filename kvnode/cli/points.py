@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.decorators import FC
@@ -26,9 +26,9 @@ _GROUPED = re.compile(r"[1-9][0-9]{0,2}(,[0-9]{3})+")
 class Seq(click.IntRange):
     """A seq, which may have the commas with which the tools print it."""
 
-    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        text = clean(str(value))
-        return int(super().convert(text.replace(",", "") if _GROUPED.fullmatch(text) else text, param, ctx))
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        value = clean(str(value))
+        return super().convert(value.replace(",", "") if _GROUPED.fullmatch(value) else value, param, ctx)
 
 
 def until_options(seq_help: str, time_help: str) -> Callable[[FC], FC]:

@@ -145,9 +145,9 @@ def inspect_log(
       2    invalid usage, or DATA is not a readable log
       130  interrupted by Ctrl-C
     """
-    given = {"--from-seq": from_seq, "--until-seq": to_seq, "--last": last, "--key": key, "--verb": verbs}
-    given |= {"--term": term, "--follow": follow, "--records": records, "--segments": segments, "--diff": diff}
-    given |= {"--state-at": state_at, "--from-time": from_time, "--until-time": to_time, "--db": db}
+    given: dict[str, object] = {"--from-seq": from_seq, "--until-seq": to_seq, "--last": last, "--key": key}
+    given |= {"--verb": verbs, "--term": term, "--follow": follow, "--records": records, "--segments": segments}
+    given |= {"--diff": diff, "--state-at": state_at, "--from-time": from_time, "--until-time": to_time, "--db": db}
     names = {name for name, value in given.items() if value is not None and value is not False and value != ()}
     only_members = state_at is not None and verbs == ("MEMBERS",) and key is None and db is None
     if only_members:
