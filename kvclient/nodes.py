@@ -26,8 +26,8 @@ CLUSTER_VARIABLE = "KVNODE_CLUSTER"
 SINGLE_NODE_DATA = Path("kvnode-data/single")
 """The default data directory of `kvnode start --port`."""
 SINGLE_NODE_ADVICE = (
-    "To use the single node whose data is in this directory, give its port, "
-    f"as in --node :6379 or {NODES_VARIABLE}=:6379"
+    f"To use the single node whose data is in this directory, pass --node :PORT or set {NODES_VARIABLE}=:PORT, "
+    "with the port that you gave `kvnode start --port`"
 )
 
 INVISIBLE = "\ufeff\u200b"  # byte-order mark and zero-width space

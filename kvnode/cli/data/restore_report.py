@@ -17,7 +17,9 @@ from kvnode.admin.restore.restore_file import NAME
 from kvnode.cli.command_line import running_command
 from kvnode.cli.common import warn
 from kvnode.cli.inspect_log import entries
+from kvnode.config.layers import NOTIFICATIONS
 from kvnode.log.record import SEQ_MAX
+from kvnode.store import events
 from kvnode.store.setting_names import USER, config_in
 
 ENTRY_WIDTH = 160
@@ -35,7 +37,10 @@ def print_report(
     echo(f"digest {summary.digest}")
     users = [name.removeprefix(USER) for name in summary.settings if name.startswith(USER)]
     echo(f"Cluster users, the newest in the source: {user_names(users) or 'none'}")
-    if settings := [f"{name} = {value}" for name, value in config_in(dict(summary.settings)).items()]:
+    values = dict(config_in(dict(summary.settings)))
+    if classes := dict(summary.settings).get(events.SETTING):
+        values[NOTIFICATIONS] = classes.decode(errors="replace")
+    if settings := [f"{name} = {value}" for name, value in values.items()]:
         echo("\n  ".join(["Cluster settings, which `kvnode config unset` removes:", *settings]))
     if plan.until_seq != SEQ_MAX:
         _print_restore_point(plan, time_ms)

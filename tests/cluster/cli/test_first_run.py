@@ -111,7 +111,7 @@ def test_kvclient_names_the_flag_for_the_single_node_of_its_directory(cleanup, p
     code = f"from kvclient import nodes; nodes.DEFAULT_NODES = nodes.parse_nodes(':{unused}'); import kvclient.__main__"
     command = [*program("kvclient")[:-2], "-c", code]
     client = launch(cleanup, "--timeout 0.2 get k", command, stderr=subprocess.STDOUT)
-    assert "--node :6379" in client.communicate(timeout=HANG_S)[0]
+    assert "--node :PORT" in client.communicate(timeout=HANG_S)[0]
 
 
 def test_listen_does_not_open_the_peer_port_of_a_single_node(cleanup, port):

@@ -49,6 +49,12 @@ def test_an_age_counts_back_from_now(tools):
     assert "k early" in tools.run("inspect-log restored --state-at now")
 
 
+def test_a_restore_names_the_notifications_among_the_settings(tools):
+    tools.run("config set notify-keyspace-events Ex")
+    tools.run("backup all.backup")
+    assert "notify_keyspace_events = xE" in tools.run("restore all.backup --cluster-name new --id A --data restored")
+
+
 def test_config_get_prints_the_value_of_any_setting(tools):
     assert tools.run("config get maxmemory") == "0\n"
     tools.run("config set maxmemory 4GiB")
@@ -105,5 +111,5 @@ def test_a_tool_names_the_flag_for_the_single_node_of_its_directory(tools, monke
     SINGLE_NODE_DATA.mkdir(parents=True)
     assert "single node" not in tools.run("status", code=1)
     monkeypatch.setattr(directory_info, "find_holder", lambda lock: 4711)
-    assert "--node :6379" in tools.run("status", code=1)
+    assert "--node :PORT" in tools.run("status", code=1)
     assert "single node" not in tools.run("status --node :6379", code=1)
