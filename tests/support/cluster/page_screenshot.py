@@ -27,7 +27,7 @@ def run_scenario(cluster: HttpCluster, page: Browser) -> bytes:
     if cluster.wait_for_leader() != "A":
         cluster.client(cluster.wait_for_leader()).execute_command("FAILOVER", "TO", *cluster.address("A"))
         eventually(lambda: cluster.maybe_leader() == "A", "A is the leader")
-    cluster.client("A").config_set("script_time_max_ms", 2000)  # This causes a warning.
+    cluster.client("A").rpush("rq:queue:mail", *range(1200))
     page.open(cluster.url("A"))
     with load(cluster, "steady", "A", clients=2, pipeline=5, pause_ms=20):
         time.sleep(30)
@@ -54,7 +54,7 @@ def main() -> None:
         sys.exit(f"Install {', '.join(missing)} first.")
     with (
         tempfile.TemporaryDirectory() as directory,
-        closing(HttpCluster(Path(directory), options={"maxmemory": "32MiB"})) as cluster,
+        closing(HttpCluster(Path(directory), options={"maxmemory": "32MiB", "http_key_names": 1})) as cluster,
         closing(Browser()) as page,
     ):
         started(cluster)

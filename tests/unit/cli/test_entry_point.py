@@ -48,7 +48,13 @@ def test_start_imports_no_other_command_and_no_optional_library(tmp_path):
     members = "A={}:{}/{}".format(HOST, *free_ports(2))
     modules = set(run_after(setup, "start", "--id", "A", "--cluster", members, "--data", str(tmp_path)).stdout.split())
     tools = {name for name in modules if name.startswith(("kvnode.cli.", "kvnode.admin.", "kvnode.local"))}
-    assert tools == {"kvnode.cli.common", "kvnode.cli.cluster", "kvnode.cli.cluster.start", "kvnode.admin.errors"}
+    assert tools == {
+        "kvnode.cli.common",
+        "kvnode.cli.setting_options",
+        "kvnode.cli.cluster",
+        "kvnode.cli.cluster.start",
+        "kvnode.admin.errors",
+    }
     optional = {"cryptography", "prometheus_client", "prompt_toolkit", "rich", "tomlkit", "kvclient.migration"}
     assert not modules & optional
 
