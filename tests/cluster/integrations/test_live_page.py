@@ -166,7 +166,7 @@ def test_memory_disk_and_clients_are_shown_against_their_limits(page, make):
     client.flushall()
     eventually(lambda: page.texts("#warnings") == [], "the warning ends")
 
-    cluster.client(other).config_set("maxmemory", 0)
+    cluster.restart(other, maxmemory=0)
     page.wait_for(gauge("Memory"), "with no limit")
     page.wait_for("#warnings", "maxmemory differs between members")
     cluster.kill(other)
