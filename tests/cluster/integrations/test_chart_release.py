@@ -293,9 +293,8 @@ def test_a_backup_on_a_volume_and_a_survivor_are_restored(pods: Releases) -> Non
     assert "--folders" not in printed
     assert_serves(pods, 3)
 
-    # As the leader, the survivor could send its data to the empty members before it steps down.
-    pods.check(f"kubectl exec {NAME}-0 -- kvnode transfer-leader {NAME}-1")
-    delete(pods, f"pvc/data-{NAME}-{{1,2}} pod/{NAME}-{{1,2}}")
+    # The survivor restarts too. As the leader, it could send its data to the empty members before it steps down.
+    delete(pods, f"pvc/data-{NAME}-{{1,2}} pod/{NAME}-{{0,1,2}}")
     pods.wait_for_ready()
     eventually(lambda: all("may_vote" in (pods.maybe_info(id) or ()) for id in pods.ids), "the empty members run")
     pods.check(f"{RESTORE} --set 'restore.discardWrites=false,restore.arguments=--survivors {NAME}-0'")
