@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.machines.guest import boot, cut_power, on_each
+from tests.machines.guest import HANG_S, boot, cut_power, on_each
 from tests.machines.load import Load
 from tests.machines.walkthrough import running_site
+from tests.support.cluster.harness import eventually
 from tests.support.forms import size
 from tests.support.releases import ROOT
 
@@ -64,6 +65,28 @@ def test_the_archivers_unit_keeps_what_a_restore_needs_after_all_data_is_lost(si
     assert load.lost() == []
     site.wait_for_archive()  # The unit follows the new cluster without help.
     site.run('kvnode verify "$ARCHIVE_LOCATION/$KVCLIENT_CLUSTER_IDENTITY"')
+
+
+def test_the_archiver_restarts_when_its_files_or_the_program_change(site):
+    def invocation():
+        return site.run("systemctl show --property InvocationID --value kvnode-archive").stdout.strip()
+
+    for change in (
+        "kvnode user rotate archive --save-password operator/archive.password",
+        "sed -i s/14d/15d/ operator/archive.env",  # This replaces the file, and the next one writes to it.
+        "echo export ARCHIVE_INTERVAL=2s >> operator/archive.env",
+        "cp /opt/kvnode/bin/kvnode /tmp; rm /opt/kvnode/bin/kvnode; cp /tmp/kvnode /opt/kvnode/bin",  # As pip does.
+    ):
+        before = invocation()
+        site.run(change)
+        eventually(lambda: invocation() not in ("", before), f"it restarts after {change}", HANG_S)  # noqa: B023
+    site.run("kvnode user rotate archive --finish; kvclient set after changes")
+    site.wait_for_archive()
+    command = site.run("ps -o args= $(systemctl show --property MainPID --value kvnode-archive)").stdout
+    assert "--keep=15d --interval=2s" in command
+
+    site.run("systemctl stop kvnode-archive; echo >> operator/archive.env; sleep 5")
+    assert site.run("systemctl show --property ActiveState --value kvnode-archive").stdout == "inactive\n"
 
 
 def writes_lost_in_a_power_failure(site, before_the_cut=lambda: None):

@@ -19,8 +19,10 @@ def test_a_rolling_upgrade_keeps_serving_and_loses_no_write(tmp_path):
         site.start_archiver()
         assert releases() == ["0.6.0"] * 3
 
-        # The page gives these steps in prose.
-        site.run("cd /root/kvnode; pip install '.[archive]'; systemctl restart kvnode-archive")
+        # The page and the changelog give these steps in prose.
+        site.run("cd /root/kvnode; pip install '.[archive]'")
+        site.run("install -m 644 /root/kvnode/deploy/systemd/kvnode-archive.service /etc/systemd/system")
+        site.run("systemctl daemon-reload; systemctl restart kvnode-archive")
         site.follow("Take a backup")
 
         load = Load(site, pause_s=1)
