@@ -9,12 +9,19 @@ for _, verb in ipairs({'HSET', 'HDEL', 'LPUSH', 'RPUSH', 'SADD', 'SREM', 'ZADD',
 end
 
 function verbs.READY() end
-function verbs.FLUSHALL() call('FLUSHALL', 'ASYNC') end
 function verbs.FLUSHDB() call('FLUSHDB', 'ASYNC') end
 function verbs.DEL(row) call('UNLINK', row[3]) end
 function verbs.UPD(row) call('SET', row[3], row[4], 'KEEPTTL') end
 function verbs.EXPIREAT(row) call('PEXPIREAT', row[3], row[4]) end
 function verbs.ZREMRANGE(row) call('ZREMRANGEBYRANK', row[3], row[4], row[4] + row[5] - 1) end
+
+-- Safety: Redis's FLUSHALL would save an RDB file in the middle of this script, without the marker.
+function verbs.FLUSHALL()
+  for db in call('INFO', 'keyspace'):gmatch('\ndb(%d+):') do
+    use(tonumber(db))
+    verbs.FLUSHDB()
+  end
+end
 
 function verbs.SETRANGE(row)
   local key, offset, data = unpack(row, 3)

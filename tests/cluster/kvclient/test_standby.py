@@ -230,6 +230,21 @@ def test_a_cursor_that_is_too_old_starts_a_new_copy(make_cluster, server, stack)
     assert "everything is copied again" in export.said[0]
 
 
+def test_a_standby_that_crashes_after_a_flush_restarts_with_its_marker(single, tmp_path, stack):
+    with redis_server(tmp_path, "--save", "3600 1") as server:
+        export = Export(single, server, stack)
+        export.ours("FUNCTION", "LOAD", library("one", 1))
+        export.ours("SET", "k", "v")
+        export.ours("COPY", "k", "k", "DB", 2)
+        export.catch_up().theirs("SAVE")
+        export.ours("FLUSHALL")
+        export.assert_in_step()
+    export.ours("FUNCTION", "LOAD", "REPLACE", library("one", 2))
+    with redis_server(tmp_path, port=server.port):
+        export.assert_in_step()
+    assert not [text for text in export.said if "copied again" in text]
+
+
 @pytest.mark.parametrize("is_behind", [False, True])
 def test_a_restored_cluster_does_not_overwrite_the_standby(export, stack, is_behind):
     if is_behind:  # The restored cluster has no log that far back, which would otherwise start a new copy.
