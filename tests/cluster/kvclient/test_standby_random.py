@@ -66,7 +66,10 @@ def test_the_standby_is_equal_after_each_sequence_and_after_each_new_copy(single
         wire, export = stack.enter_context(single.connect("A")), Export(single, server, stack)
         has_field_ttls = export.theirs("COMMAND", "INFO", "HPEXPIREAT") != [None]
         for seed in range(size(20, 300, long=5000)):
-            send(wire, commands := sequence(seed, has_field_ttls=has_field_ttls))
+            commands = sequence(seed, has_field_ttls=has_field_ttls)
+            if release == "8.8":  # It cannot hold a group that claims to have read more than the stream ever had.
+                commands = [each for each in commands if b"ENTRIESREAD" not in map(bytes.upper, each)]
+            send(wire, commands)
             if seed % 10 == 9:  # A snapshot arrives in other changes than the log, and a page may end anywhere in it.
                 monkeypatch.setattr(exporter, "PAGE_CHANGES", 1 + seed % 7)
                 make_checkpoint(single)
