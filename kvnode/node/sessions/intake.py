@@ -208,7 +208,7 @@ class Intake:
         if not self._large or self._is_backlogged():
             return
         self._favored_until_ms = now_ms + FAVOR_MS
-        room = max((self._memory.limit - self._memory.used) // 2, self._memory.limit // FAVORED_SHARE)
+        room = max((self._memory.limit - self._memory.expected) // 2, self._memory.limit // FAVORED_SHARE)
         while self._large and len(self._favored) < self._favored_max and room > 0:
             session = next(iter(self._large))
             room -= max(session.input.requests.missing_bytes, next_read_bytes(session))

@@ -55,7 +55,8 @@ class Unsent:
 class ClientMemory:
     """Measures the memory that clients use, and enforces its limit.
 
-    `used` and `unsent` are the last measurement, for which the runtime provides `get_unsent`.
+    `used` and `unsent` are the last measurement, for which the runtime provides `get_unsent`. `expected` adds the
+    next read from each client with a large unfinished request.
 
     `is_congested`: so much waits for a commit that the leader evaluates nothing more. `slow_members` are those beyond
     LINK_BYTES_MAX. Each function in `shared` returns memory that is held for clients, but belongs to none of them."""
@@ -69,7 +70,7 @@ class ClientMemory:
         get_unsent: Callable[[], Unsent],
     ) -> None:
         self.limit = node.config.client_memory_limit
-        self.used = self.evicted = 0
+        self.used = self.expected = self.evicted = 0
         self.is_tight = self.is_nearly_full = False
         self.is_congested = False
         self.slow_members: set[str] = set()
@@ -126,7 +127,7 @@ class ClientMemory:
         self.limit = limit = self._config.client_memory_limit
         self.unsent = self.get_unsent()
         self.used, in_flight = self._total(self.unsent)
-        expected = self.used + self._next_reads()
+        self.expected = expected = self.used + self._next_reads()
         self.is_tight, self.is_nearly_full = expected > limit // 2, expected > limit * 4 // 5
         self.is_congested = in_flight > limit // 4
         self.slow_members = {member for member, size in self.unsent.members.items() if size > LINK_BYTES_MAX}

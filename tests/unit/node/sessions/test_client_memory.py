@@ -238,8 +238,8 @@ def send_for(cluster, sent, data, ms, read_bytes=250_000):
 
 
 STALLS = size(
-    [("A", "small commands", 300_000), ("B", "large commands", 1_000_000)],
-    list(product("AB", LARGE_UPLOADS, [100_000, 1_000_000])),
+    [("A", "small commands", 300_000), ("A", "many values", 300_000), ("B", "large commands", 1_000_000)],
+    list(product("AB", LARGE_UPLOADS, [100_000, 300_000, 1_000_000])),
     long=list(product("AB", LARGE_UPLOADS, [50_000, 100_000, 300_000, 1_000_000, 1_990_000])),
 )
 
