@@ -1,5 +1,6 @@
 """The memory budget for clients: what it counts, which work waits for it, and who is disconnected."""
 
+import gc
 from itertools import product
 
 import pytest
@@ -43,6 +44,12 @@ def unsent_at(host):
     unsent.clients = {id: len(each.unread) for id, each in host.clients.items() if getattr(each, "unread", b"")}
     unsent.stalled = {id for id in unsent.clients if getattr(host.clients[id], "is_stalled", False)}
     return unsent
+
+
+@pytest.fixture(autouse=True)
+def _earlier_clusters_are_freed():
+    """A cluster here holds up to 300 MB in few objects, so the collector's thresholds would let gigabytes pile up."""
+    gc.collect()
 
 
 @pytest.fixture
