@@ -75,11 +75,16 @@ class Queues:
             self._flows.add((queue_of(row.db, row.name), queue_of(row.db, parent)))
         return row
 
-    def colliding(self, server: Server, logged: set[Name], restarted: Iterable[Name], *, is_undo: bool) -> set[Name]:
+    def colliding(
+        self, server: Server, logged: set[Name], restarted: Iterable[Name], kept_out: Iterable[Name], *, is_undo: bool
+    ) -> set[Name]:
         """Return the queues that cannot return. `logged` are queues with a new first job, and `restarted` counters.
 
+        `kept_out` are the keys that later writes have superseded. New jobs may have done so to every id of a list.
+
         Safety: A counter that was deleted and exists again has restarted, even if it has passed its old value."""
-        found = logged | (self.counters.keys() & {queue_of(*name) for name in restarted if name[1].endswith(_ID)})
+        known = self.counters.keys() | {queue_of(*name) for name in kept_out if name[1].endswith(_JOB_LISTS)}
+        found = logged | (known & {queue_of(*name) for name in restarted if name[1].endswith(_ID)})
         for queue, row in self.counters.items():
             live = server.ask(row.db, b"GET", row.name)
             if isinstance(live, bytes) and (is_undo or (live.isdigit() and int(live) < int(row.plain_string or 0))):

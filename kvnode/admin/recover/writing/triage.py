@@ -63,8 +63,8 @@ class Triage:
                 each[:2]: each for each in (*live, *logged_restarts(undo.point, self._later, undo.point.seq)[::-1])
             }
             self._restarts = [each for each in found.values() if not self._skipped.covers(*each.name, False)]
-            names = (each.name for each in self._restarts)
-            colliding = self._queues.colliding(self._server, undo.timeline.restarted, names, is_undo=is_undo)
+            names, kept_out = (each.name for each in self._restarts), chain(undo.superseded, undo.deleted_queues)
+            colliding = self._queues.colliding(self._server, undo.timeline.restarted, names, kept_out, is_undo=is_undo)
         self._for_branch = ForBranch(self._choice.patterns, colliding)
 
     def settle_conflicts(self, branches: Branches) -> None:

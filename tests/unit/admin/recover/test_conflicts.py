@@ -482,6 +482,17 @@ def test_an_obliterated_queue_of_bull_is_resumed(tools, client, has_new_job):
     assert sorted(keys) == [b"{b}:q:1", b"{b}:q:id", b"{b}:q:stalled", b"{b}:q:wait"]
 
 
+def test_a_queue_of_bull_goes_to_a_branch_although_new_jobs_have_run_under_all_its_ids(tools, client):
+    client.set("other", "old")
+    add_to_bull(client, "q", data="old")
+    client.flushall()
+    add_to_bull(client, "q", data="new")
+    client.rpoplpush("{b}:q:wait", "{b}:q:active")
+    with tools.branch(*branch_in(recover(*UNDO, *ASK, code=1))) as branch:
+        assert sorted(branch.keys()) == [b"{b}:q:1", b"{b}:q:id", b"{b}:q:wait"]
+    assert client.get("other") == b"old"
+
+
 @pytest.mark.parametrize(("broker", "backend"), [("{shop}", "{shop}_"), ("shop:", "shop:"), ("shop:", "")])
 def test_celerys_finished_tasks_stay_out_under_a_prefix(client, broker, backend):
     client.hset(broker + "unacked", mapping={id: json.dumps([{"headers": {"id": id}}]) for id in ("done", "held")})
