@@ -24,7 +24,6 @@ QUEUES = [
     "celery_tasks.py",
     "channels_layers.py",
     "dramatiq_actors.py",
-    "dramatiq_queue.py",
     "huey_tasks.py",
     "rq_jobs.py",
 ]
@@ -45,7 +44,7 @@ def interpreter(program: str, libraries: str = "") -> str:
         path = sys.executable  # redis-py is here
     elif program.startswith("arq_"):
         path = shutil.which(f"{INSTALLED}-arq/bin/python")
-    elif program in QUEUES or program.startswith(("backlog_", "celery_", "huey_", "rq_", "streaq_")):
+    elif program in QUEUES or program.startswith(("backlog_", "celery_", "dramatiq_", "huey_", "rq_", "streaq_")):
         path = shutil.which(f"{INSTALLED}-queues/bin/python")
     else:
         path = shutil.which(INSTALLED / "bin" / "python")

@@ -229,8 +229,7 @@ def test_every_job_of_a_running_application_runs(
         drill.slow_file.touch()
         scheduled_first = drill.enqueue(3, LATE_S)
         waiting = drill.enqueue(drill.library.backlog)
-        drill.enqueue(10, SOON_S)
-        drill.enqueue(10, LATE_S)
+        scheduled = scheduled_first | drill.enqueue(10, SOON_S) | drill.enqueue(10, LATE_S)
         with drill.traffic(delays_s=(0, 0, 0, 3)):
             ran_before = drill.numbers("work", "ran")
             drill.make(mistake)
@@ -253,6 +252,8 @@ def test_every_job_of_a_running_application_runs(
     if (library, mistake) == ("celery", "flushall"):
         assert not repeated & finished_unaided
         repeated -= scheduled_first  # A Celery worker holds these, and may finish them between preview and write.
+    if (library, mistake) == ("dramatiq", "flushall"):
+        repeated -= scheduled  # Its worker takes these long before they are due, and acknowledges them to missing keys.
     in_flight_max = 0 if mistake == "purge" else drill.library.in_flight_max  # A purge spares the jobs in flight.
     acknowledged_before = set(ran_before[::-1][in_flight_max:])
     assert repeated <= (sent_before & ran_unaided) - acknowledged_before
