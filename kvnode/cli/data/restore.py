@@ -229,7 +229,7 @@ def _restore_cluster(cluster: AdminHost | LocalCluster, request: RestoreRequest,
         print_report(heading, made.plan, made.state, request.point.time_ms, is_quorum_lost=request.is_quorum_lost)
         if made.is_repeated:
             warn("this repeats the last restore, so members that have it keep their data. To start over, pass --again")
-        print_newer_writes(made.newer, request, made.new.seq)
+        print_newer_writes(made.newer, request, made.new)
         _confirm([*made.unchecked, *cluster.why_confirm(made.new)], leaves_out=bool(made.newer), yes=yes)
 
     return ["", *cluster.apply(cluster.prepare(request, review).new, cluster.file)]

@@ -13,10 +13,11 @@ from kvnode.admin.history.data_dir import DirectoryScan
 from kvnode.admin.history.point import NEWEST
 from kvnode.admin.restore.newer_writes import NewerWrites
 from kvnode.admin.restore.restore import Plan, RestoreRequest, possible_losses
-from kvnode.admin.restore.restore_file import NAME
+from kvnode.admin.restore.restore_file import NAME, NewCluster
 from kvnode.cli.command_line import running_command
 from kvnode.cli.common import warn
 from kvnode.cli.inspect_log import entries
+from kvnode.config import single_node
 from kvnode.config.layers import NOTIFICATIONS
 from kvnode.log.record import SEQ_MAX
 from kvnode.store import events
@@ -51,8 +52,7 @@ def print_report(
         echo("\n".join(f"- {loss}" for loss in possible_losses(plan)))
 
 
-def print_newer_writes(newer: Sequence[NewerWrites], request: RestoreRequest, seq: int) -> None:
-    """`seq` is that of the restored state."""
+def print_newer_writes(newer: Sequence[NewerWrites], request: RestoreRequest, new: NewCluster) -> None:
     for writes in newer:
         warn(str(writes))
     has_point = request.point != NEWEST
@@ -61,9 +61,10 @@ def print_newer_writes(newer: Sequence[NewerWrites], request: RestoreRequest, se
         echo(f"To keep them, {first}run this instead:\n  {running_command(newest=True)}", err=True)
     elif newer:
         source = [str(place) for place in request.sources[:1]]
-        point = ["--until-seq", str(seq)] if has_point else ["--until-time", "now"]
+        point = ["--until-seq", str(new.seq)] if has_point else ["--until-time", "now"]
         other = [] if all(writes.continues_source for writes in newer) else ["--other-cluster"]
-        command = shlex.join(["kvnode", "recover", *source, *point, *other])
+        node = ["--node", new.members[0].client_address] if new.member_ids == (single_node.ID,) else []
+        command = shlex.join(["kvnode", "recover", *source, *point, *other, *node])
         echo(
             f"To keep them, leave their cluster in place or restore that one, and add old keys with:\n  {command}",
             err=True,

@@ -113,6 +113,25 @@ def test_data_that_redis_has_written_since_the_import_is_not_hidden(node):
     assert node.client("single").get("runs") == b"2"
 
 
+def test_the_advice_of_a_restore_reaches_the_single_node(node):
+    def run(*arguments):
+        command = [*program("kvnode"), *arguments]
+        return subprocess.run(command, cwd=node.volume, env=node.environment("single"), capture_output=True, text=True)
+
+    node.serve()
+    node.client("single").set("old", 1)
+    seq = node.client("single").info("all")["applied_seq"]
+    tool(node, "backup", "first.backup", "--with-log")
+    node.client("single").rename("old", "new")
+    node.kill("single")
+    advice = run("restore", "first.backup", "--until-seq", str(seq), "--port", node.port).stderr
+    tool(node, "restore", "--undo", "--port", node.port)
+    node.serve()
+    done = run(*re.search(r"^  kvnode (recover .*)", advice, re.MULTILINE)[1].split(), "--yes")
+    assert done.returncode == 0, done.stderr
+    assert node.client("single").mget("old", "new") == [b"1", b"1"]
+
+
 def test_a_dump_beside_a_node_that_started_empty_stops_it(node):
     node.serve()
     left_by_redis(node.volume)
