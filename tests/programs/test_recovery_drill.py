@@ -227,9 +227,10 @@ def test_every_job_of_a_running_application_runs(
             drill.enqueue(99)
             eventually(lambda: b"100" in drill.client.mget("stat:processed", f"{SHOP}:stat:processed"), "it counts")
         drill.slow_file.touch()
+        late_due_s = time.monotonic() + LATE_S
         scheduled_first = drill.enqueue(3, LATE_S)
         waiting = drill.enqueue(drill.library.backlog)
-        scheduled = scheduled_first | drill.enqueue(10, SOON_S) | drill.enqueue(10, LATE_S)
+        soon, late = drill.enqueue(10, SOON_S), scheduled_first | drill.enqueue(10, LATE_S)
         with drill.traffic(delays_s=(0, 0, 0, 3)):
             ran_before = drill.numbers("work", "ran")
             drill.make(mistake)
@@ -241,6 +242,7 @@ def test_every_job_of_a_running_application_runs(
             assert ran_unaided - sent_before, "the application has stopped"
             assert waiting - ran_unaided, "the mistake has removed no job"
             drill.undo(mistake)
+            due_while_missing = soon if time.monotonic() < late_due_s else soon | late
         drill.slow_file.unlink()
         runs = drill.finish_jobs()
         assert drill.application.finish().producer_errors == 0
@@ -253,7 +255,7 @@ def test_every_job_of_a_running_application_runs(
         assert not repeated & finished_unaided
         repeated -= scheduled_first  # A Celery worker holds these, and may finish them between preview and write.
     if (library, mistake) == ("dramatiq", "flushall"):
-        repeated -= scheduled  # Its worker takes these long before they are due, and acknowledges them to missing keys.
+        repeated -= due_while_missing  # Its worker holds these in memory, and acknowledges them to missing keys.
     in_flight_max = 0 if mistake == "purge" else drill.library.in_flight_max  # A purge spares the jobs in flight.
     acknowledged_before = set(ran_before[::-1][in_flight_max:])
     assert repeated <= (sent_before & ran_unaided) - acknowledged_before
