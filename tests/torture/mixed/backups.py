@@ -168,7 +168,9 @@ class Backups:
             tasks = [threads.submit(self._repeat, *each, random.uniform(0, within_s), is_over) for each in commands]
             try:
                 yield
-                eventually(lambda: all(task.done() for task in tasks), "kvnode recover and branch succeed")
+                # A cluster admits one recovery at a time, so the commands cannot share one time limit.
+                what = "kvnode recover and branch succeed"
+                eventually(lambda: all(task.done() for task in tasks), what, len(commands) * HANG_S)
             except BaseException:
                 is_over.set()
                 self.close()
