@@ -14,6 +14,8 @@ from kvnode.admin.cluster.survey import members_of
 from kvnode.admin.errors import Denied, Failure, NoAnswer, Refusal
 from kvnode.reply import transferring
 
+SURVEY_TIMEOUT_S = 5.0
+"""The members are surveyed only once, and the leader to be relieved may be overloaded."""
 INFO_TIMEOUT_S = 1.0
 POLL_S = 0.02
 

@@ -84,6 +84,7 @@ class VirtualTools(System):
         self.on_send = lambda id, data: None  # runs when a request has reached a node, which has not handled it yet
         self.waited_s = 0.0  # the virtual time that the last `run` took
         self.timeout_s_max = inf  # shortens the tools' timeouts
+        self.reply_s = 0.0  # a request with a shorter timeout gets no reply
         self._tunnels = {}
         monkeypatch.setenv("KVCLIENT_NODES", ",".join(member.client_address for member in cluster.members))
         monkeypatch.setitem(main.context_settings, "obj", self)
@@ -253,6 +254,9 @@ class ToolSocket(Stream):
 
     def settimeout(self, seconds):
         super().settimeout(min(seconds, self._tools.timeout_s_max))
+
+    def wait(self, seconds):
+        return super().wait(seconds) and seconds >= self._tools.reply_s
 
     def sendall(self, data):
         self._tools.before_send()

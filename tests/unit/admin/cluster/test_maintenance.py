@@ -58,6 +58,12 @@ def test_leadership_goes_only_to_another_running_member(tools):
     assert tools.cluster.leaders == ["B"]
 
 
+def test_a_leader_that_answers_slowly_can_be_relieved(tools):
+    tools.reply_s = 3
+    tools.when_sent("FAILOVER", lambda: setattr(tools, "reply_s", 0))
+    assert "Transferred leadership from A to B." in tools.run("transfer-leader B")
+
+
 @pytest.mark.parametrize(
     ("timeout_s", "reason"),
     [(0.1, "timed out waiting for the new leader"), (10, "B did not take over, and A is the leader")],
