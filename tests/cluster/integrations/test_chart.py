@@ -95,7 +95,7 @@ def test_applying_the_output_of_helm_template_updates_the_pods(pods: Kubernetes)
     for change in ("memory=4Gi", "image=kvnode:new"):
         before, since = pods.uids(), len(pods.log_text("update"))
         pods.check(f"{template} --set minReadySeconds=0,{change} | kubectl -n kvnode apply -f -")
-        pods.check("kubectl -n kvnode wait job --all --for condition=complete --timeout 120s")
+        pods.check("kubectl -n kvnode wait job --all --for condition=complete --timeout 9m")
         pods.wait_for_log("update", "All pods are up to date", since)
         assert_serves(pods, 3)
         assert not before.items() & pods.uids().items()

@@ -12,7 +12,7 @@ import redis
 
 from tests.support.cluster.control_plane import needs_kubernetes
 from tests.support.cluster.deployed_archive import archive_greeting
-from tests.support.cluster.deployments import manual_commands
+from tests.support.cluster.deployments import STEP_S, manual_commands
 from tests.support.cluster.harness import Cluster, eventually
 from tests.support.cluster.pods import NAMESPACE, Kubernetes, assert_serves, counting, delete
 from tests.support.cluster.s3_server import SECRET, S3Server
@@ -53,13 +53,13 @@ class Releases(Kubernetes):
         """Run a command that starts a job, and wait until that prints a text. Return what it has printed."""
         since = len(self.log_text("update"))
         self.check(line)
-        eventually(lambda: printed in self.log_text("update")[since:], f"the job prints {printed!r}", 120, poll_s=0.2)
+        eventually(lambda: printed in self.log_text("update")[since:], f"the job prints {printed!r}", STEP_S, 0.2)
         return self.log_text("update")[since:]
 
     def assert_job_refuses(self, line: str, reason: str) -> None:
         before = self.uids()
         self.await_job(line, reason)
-        self.check("kubectl wait job --all --for condition=failed --timeout 60s")
+        self.check("kubectl wait job --all --for condition=failed --timeout 9m")
         assert self.uids() == before
 
     def through_url(self, url: str, call: str) -> str:
@@ -228,8 +228,8 @@ spec:
     for name, text in files.items():
         (tmp_path / "shop" / name).write_text(text)
     pods.check("helm dependency build --skip-refresh shop && helm install shop shop")
-    pods.check("kubectl wait job --all --for condition=complete --timeout 100s")
-    pods.check("kubectl wait pod/app --for jsonpath={.status.phase}=Succeeded --timeout 100s")
+    pods.check("kubectl wait job --all --for condition=complete --timeout 9m")
+    pods.check("kubectl wait pod/app --for jsonpath={.status.phase}=Succeeded --timeout 9m")
     pods.check("kubectl exec shop-queue-2 -- kvclient get greeting  # prints hello")
     pods.check("kubectl exec shop-cache-0 -- kvclient dbsize  # prints 0")
     assert pods.secret("shop-queue") != pods.secret("shop-cache")
@@ -266,7 +266,7 @@ def test_a_restore_runs_once_and_can_be_canceled(s3: S3Server, pods: Releases) -
     assert "First entry left out" in printed
     pods.await_job(f"kubectl delete pod -l app.kubernetes.io/name={NAME}-update", "Undoing")
     pods.broken.clear()
-    pods.check("kubectl wait job --all --for condition=complete --timeout 110s")
+    pods.check("kubectl wait job --all --for condition=complete --timeout 9m")
     assert_serves(pods, 3, b"good")
 
     archive_greeting(pods, "later")

@@ -39,6 +39,8 @@ from tests.support.releases import release_environment
 DEPLOY = ROOT / "deploy"
 UNIT = DEPLOY / "systemd/kvnode.service"
 CONFIG, DATA = "/etc/kvnode", "/var/lib/kvnode"
+STEP_S = 600
+"""One command, such as `helm upgrade --wait`, may start dozens of processes in turn on a busy machine."""
 needs_tracing = pytest.mark.skipif(
     not (shutil.which("strace") and shutil.which("systemd-analyze")), reason="needs strace and systemd"
 )
@@ -172,7 +174,7 @@ class Deployment(Cluster):
         command = ["bash", "-euc", self.local(line, id) if id else self._sourced + self.local(line)]
         environment = self.environment(id) if id else self._environment | self._release("")
         return subprocess.run(
-            command, cwd=self.working_directory, env=environment, capture_output=True, text=True, timeout=120
+            command, cwd=self.working_directory, env=environment, capture_output=True, text=True, timeout=STEP_S
         )
 
     def check(self, line: str, id: str = "") -> None:
