@@ -57,13 +57,16 @@ class ReusedCluster:
 
     @contextmanager
     def borrow(self, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-        """Yield the cluster with all nodes running, an elected leader and no keys."""
+        """Yield the cluster with all nodes running, an elected leader, and no keys or functions."""
         cluster, self._cluster = self._cluster or self._make(), None
         request.node.stash[CLUSTERS] = [cluster]
         try:
             cluster.recover()
             started(cluster)
-            cluster.client(cluster.wait_for_leader()).flushall()
+            client = cluster.client(cluster.wait_for_leader())
+            client.flushall()
+            if client.info("memory").get("number_of_libraries"):
+                client.function_flush()
             ids = tuple(cluster.ids)
             yield cluster
             assert tuple(cluster.ids) == ids, "a test that changes the members needs `make_cluster`"
