@@ -94,8 +94,10 @@ class Operator:
         yield
         self._ended_s = time.time() + CLOCK_ERROR_S
 
-    def undo(self, description: str) -> None:
-        """Undo each listed entry from the time of the mistake whose text matches the pattern `description`."""
+    def undo(self, description: str, certain: str = "") -> None:
+        """Undo each listed entry from the time of the mistake whose text matches the pattern `description`.
+
+        An entry that may be the application's own work must also match `certain`."""
         code, output = self._run(self.command)
         assert code == 0
         commands = [
@@ -103,7 +105,7 @@ class Operator:
             for moment, text, command in LISTED.findall(output)
             if self._began_s <= datetime.fromisoformat(moment).timestamp() <= self._ended_s
             and re.search(description, text)
-            and "the application's own work" not in text
+            and ("the application's own work" not in text or (certain and re.search(certain, text)))
         ]
         assert commands, "the list lacks the mistake"
         for command in commands:

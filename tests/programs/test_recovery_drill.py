@@ -55,6 +55,8 @@ class Library:
     """How many jobs a worker can have taken that the library still stores. Sidekiq stores none."""
     statistics: str = ""
     """The pattern of the counters that the library's users know to be statistics."""
+    certain: str = ""
+    """The pattern of a purge that the manual says to undo, although it looks like a worker's step."""
 
 
 LIBRARIES = {
@@ -65,7 +67,7 @@ LIBRARIES = {
     "huey": Library(PROGRAMS["huey"], r'"huey\.', 100),
     "bull": Library(PROGRAMS["bullmq"], ":jobs:", 500, in_flight_max=10),
     "arq": Library("arq_queue.py", ':queue"', 100, in_flight_max=2),
-    "dramatiq": Library("dramatiq_queue.py", ":default", 100, in_flight_max=6),
+    "dramatiq": Library("dramatiq_queue.py", ":default", 100, in_flight_max=6, certain=r'deleted: "[^"]*\.DQ"'),
     "django": Library("django_sessions.py", "FLUSHDB", 300),
 }
 QUEUES = [name for name in LIBRARIES if name != "django"]
@@ -169,7 +171,7 @@ class Drill(ExitStack):
         self.client.set("rewritten", "new")
 
     def undo(self, mistake: str) -> None:
-        self.operator.undo("FLUSHALL" if mistake == "flushall" else self.library.purged)
+        self.operator.undo("FLUSHALL" if mistake == "flushall" else self.library.purged, self.library.certain)
         assert self.operator.faults or self._fault == "no fault"
         assert self.client.mget("untouched", "rewritten") == [b"old", b"new"]
         for url in self.operator.branch_urls:
@@ -287,6 +289,7 @@ def test_old_and_new_django_sessions_are_valid(mistake: str, fault: str, cluster
     [
         ("rq", "", "purge", 30, 0),
         ("rq", SHOP, "delete", 30, 0),
+        ("dramatiq", "", "purge", 1, 3),
         ("bull", "", "obliterate", 20, 0),
         ("bullmq", "", "obliterate", 20, 3),
         ("bullmq", "", "obliterate", size(1200, 1200, long=5000), 0),
