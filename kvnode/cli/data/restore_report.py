@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -14,7 +13,7 @@ from kvnode.admin.history.point import NEWEST
 from kvnode.admin.restore.newer_writes import NewerWrites
 from kvnode.admin.restore.restore import Plan, RestoreRequest, possible_losses
 from kvnode.admin.restore.restore_file import NAME, NewCluster
-from kvnode.cli.command_line import running_command
+from kvnode.cli.command_line import cluster_arguments, running_command, shell_word
 from kvnode.cli.common import warn
 from kvnode.cli.inspect_log import entries
 from kvnode.config import single_node
@@ -63,8 +62,8 @@ def print_newer_writes(newer: Sequence[NewerWrites], request: RestoreRequest, ne
         source = [str(place) for place in request.sources[:1]]
         point = ["--until-seq", str(new.seq)] if has_point else ["--until-time", "now"]
         other = [] if all(writes.continues_source for writes in newer) else ["--other-cluster"]
-        node = ["--node", new.members[0].client_address] if new.member_ids == (single_node.ID,) else []
-        command = shlex.join(["kvnode", "recover", *source, *point, *other, *node])
+        node = {"nodes": (new.members[0].client_address,)} if new.member_ids == (single_node.ID,) else {}
+        command = " ".join(map(shell_word, ["kvnode", "recover", *source, *point, *other, *cluster_arguments(**node)]))
         echo(
             f"To keep them, leave their cluster in place or restore that one, and add old keys with:\n  {command}",
             err=True,

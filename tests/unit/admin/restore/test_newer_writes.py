@@ -105,6 +105,15 @@ def test_an_earlier_point_leaves_out_the_sources_own_writes(site, monkeypatch):
     assert "has up to 4 newer writes" in site.run(f"restore ../archive --until-seq {seq} --yes", answer="n")
 
 
+def test_the_advice_to_recover_repeats_the_options_that_reach_the_cluster(site):
+    seq = site.write(2)
+    site.write()
+    archive_all(site)
+    node = site.shell.pop("KVCLIENT_NODES").split(",")[1]
+    output = site.run(f"restore ../archive --until-seq {seq} --node {node}", 1, answer="n")
+    assert re.search(f"^  kvnode recover .* --until-seq {seq} --node {node}$", output, re.MULTILINE), output
+
+
 def test_the_folder_from_before_a_restore_leaves_out_all_of_the_current_cluster(site):
     site.write()
     archive_all(site)
