@@ -254,7 +254,7 @@ test-costs: $(BUILT) $(READY) $(NODE_LIBRARIES)  ## check the budgets of CPU ins
 costs: test-costs  ## the same, then count the instructions of a whole process
 	$(BIN)/python -m tests.costs.instructions
 
-bench: $(BUILT) $(READY) $(PROGRAMS)-queues/.python $(NODE_LIBRARIES)  ## benchmark against Valkey, Redis, etcd and PySyncObj for docs/reference/BENCHMARKS.md (up to 90 minutes)
+bench: $(BUILT) $(READY) $(PROGRAMS)-queues/.python $(NODE_LIBRARIES)  ## benchmark against Valkey, Redis, etcd and PySyncObj for docs/reference/BENCHMARKS.md (up to two hours)
 	$(BIN)/python -m benchmarks $(BENCH)
 
 lock: $(READY)   ## regenerate the lock files from pyproject.toml for all supported Python versions

@@ -1,6 +1,6 @@
 """Compare kvnode with Valkey, Redis, etcd and PySyncObj, and update docs/reference/BENCHMARKS.md.
 
-    python -m benchmarks                   run everything (up to 90 minutes)
+    python -m benchmarks                   run everything (up to two hours)
     python -m benchmarks --only start      run one benchmark and keep the other results
     python -m benchmarks --render          regenerate the page from the stored results
     python -m benchmarks --quick           smoke test; writes to benchmarks/out/ only
