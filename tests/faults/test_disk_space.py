@@ -56,7 +56,8 @@ def test_nodes_report_the_space_that_a_checkpoint_needs(small_disks):
     cluster.wait_until_equal()
     for id in cluster.ids:
         cluster.fill(id, MIB)
-    client.bgsave()
+    # A leader that finds its disk full hands over, and BGSAVE does not wait for the next one.
+    eventually(lambda: cluster.ask("A", "BGSAVE") is True, "a checkpoint is requested")
     for id in cluster.ids:
         eventually(lambda id=id: "disk_bytes_needed=" in cluster.log_text(id), f"{id} logs what it needs")
         eventually(lambda id=id: cluster.is_full(id), f"{id} is full")
