@@ -480,8 +480,8 @@ class Node:
         self._check_disk()
 
     def _resync(self, after_seq: int, reason: str) -> None:
-        self.cluster.split_guard.check_resync(after_seq)
-        self.restart.resync(after_seq, reason)
+        if self.cluster.split_guard.may_resync(after_seq):
+            self.restart.resync(after_seq, reason)
 
     def _stop_serving(self) -> None:
         self.services.member_requests.fail_all()

@@ -77,6 +77,7 @@ class SplitGuard:
         self._checked_ms = turn.now_ms
         self._notice: Notice | None = None  # why this node is retiring
         self._stop_ms = inf
+        self._has_redialed = False
         self._listen_ms = LISTEN_MS if config.cluster_name or self._has_newer_settings() else 0.0
         if config.is_single and not self._raft.may_vote:
             self._listen_ms = self._listen_ms or LOOPBACK_LISTEN_MS
@@ -139,16 +140,26 @@ class SplitGuard:
                 f"{raft.id} has started on an empty or outdated data directory while it could not be reached",
             )
 
-    def check_resync(self, after_seq: int) -> None:
-        """Raise SecondCluster if truncating the log may erase what an outdated quorum has committed.
+    def may_resync(self, after_seq: int) -> bool:
+        """Whether to truncate the log now. Raises SecondCluster if that may erase an outdated quorum's commits.
 
-        That takes enough outdated voters, and an election among them. Otherwise this log is only corrupt and behind."""
+        That takes enough outdated voters, and an election among them. Otherwise this log is only corrupt and behind.
+
+        A voter may have committed the change since its handshake. So the node first dials the suspects again, and
+        decides when the leader repeats its order."""
         raft, index, newer = self._raft, self._raft.index, self._peers_with_newer_members()
-        if not newer or len({*raft.membership.voters} - {*newer, raft.leader}) < raft.quorum:
-            return
+        suspects = {*raft.membership.voters} - {*newer, raft.leader}
+        if not newer or len(suspects) < raft.quorum:
+            return True
         has_election = after_seq < index.base_seq or index.term_at(after_seq) < index.last_term
-        if after_seq < raft.commit_seq and has_election:
+        if not (after_seq < raft.commit_seq and has_election):
+            return True
+        if self._has_redialed:
             raise self._outdated(newer[0])
+        self._has_redialed = True
+        for link in [link for link in self._links.dialed.values() if link.peer in suspects]:
+            self._links.close(link, "a new handshake is needed", "debug")
+        return False
 
     def _is_sole_voter(self) -> bool:
         return self._raft.may_vote and self._raft.membership.voters == (self._raft.id,)

@@ -308,6 +308,27 @@ def test_corrupt_member_that_has_missed_a_change_repairs_itself(has_election):
     assert cluster.hosts["C"].raws == cluster.hosts["A"].raws
 
 
+def test_corrupt_member_repairs_itself_although_its_handshakes_predate_a_change():
+    cluster = led_by("A")
+    for value in ("v1", "v2", "v3"):
+        cluster.client("A").wait_for(f"SET k {value}")
+    cluster.elect("B")
+    assert cluster.ask_to_add("D") == b"OK"
+    cluster.run(200)
+    records = cluster.hosts["C"].records
+    cluster.crash("C")
+    cluster.partition(between("B", "C"))
+    cluster.hosts["C"].records = forged(records, 2)
+    cluster.start("C")
+    cluster.run(200)  # A tells C of the members before the promotion.
+    cluster.start_joiner("D")
+    cluster.run_until(lambda: "D" in cluster["A"].raft.memberships[0].voters)
+    cluster.heal()
+    cluster.run_until(lambda: cluster.hosts["C"].why_stopped or cluster.hosts["C"].raws == cluster.hosts["B"].raws)
+    assert not cluster.hosts["C"].why_stopped
+    assert cluster.client("C").wait_for("GET k") == b"v3"
+
+
 def test_outdated_quorum_is_not_erased_by_the_current_leader():
     cluster, disks = grown("AB", "CDE")
     start_on(cluster, "AB", disks)
