@@ -14,9 +14,9 @@ from kvnode.admin.cluster.survey import members_of
 from kvnode.admin.errors import Denied, Failure, NoAnswer, Refusal
 from kvnode.reply import transferring
 
-SURVEY_TIMEOUT_S = 5.0
-"""The members are surveyed only once, and the leader to be relieved may be overloaded."""
 INFO_TIMEOUT_S = 1.0
+BUSY_TIMEOUT_S = 5.0
+"""The leader to be relieved may be overloaded."""
 POLL_S = 0.02
 
 

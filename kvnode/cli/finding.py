@@ -55,11 +55,21 @@ def find_addresses(
 
 
 def find_overview(
-    connect: Connect, cluster: str | None, file: Path | None, nodes: Sequence[str], timeout: float, wait_s: float = 0
+    connect: Connect,
+    cluster: str | None,
+    file: Path | None,
+    nodes: Sequence[str],
+    timeout: float,
+    wait_s: float = 0,
+    leader_timeout: float = 0,
 ) -> tuple[Connector, Overview]:
+    """If a silent member may be the leader, the members are asked again with the longer `leader_timeout`."""
     connector, seeds = _find_seeds(connect, cluster, file, nodes)
-    look = partial(take_overview, connector, seeds, timeout, warn, is_selection=bool(nodes))
-    return connector, wait_until_ready(connector, look, wait_s)
+    look = partial(take_overview, connector, seeds, warn=warn, is_selection=bool(nodes))
+    overview = wait_until_ready(connector, partial(look, timeout), wait_s)
+    if leader_timeout and overview.leader is None and any(each.is_silent for each in overview.view.answers):
+        overview = look(leader_timeout)
+    return connector, overview
 
 
 def _find_seeds(

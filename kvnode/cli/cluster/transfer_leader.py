@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from kvclient.cli.terminal import echo
-from kvnode.admin.transfer_leader import SURVEY_TIMEOUT_S, transfer_leadership
+from kvnode.admin.transfer_leader import BUSY_TIMEOUT_S, INFO_TIMEOUT_S, transfer_leadership
 from kvnode.cli.common import cluster_option, config_option, interruptible
 from kvnode.cli.connecting import Connect, connection_options
 from kvnode.cli.finding import find_overview, members_option
@@ -36,5 +36,6 @@ def transfer_leader(
       130  interrupted by Ctrl-C
     """
     with interruptible("a transfer that has started continues; check `kvnode status`"):
-        old, new = transfer_leadership(*find_overview(connect, cluster, file, nodes, SURVEY_TIMEOUT_S), target, timeout)
+        found = find_overview(connect, cluster, file, nodes, INFO_TIMEOUT_S, leader_timeout=BUSY_TIMEOUT_S)
+        old, new = transfer_leadership(*found, target, timeout)
     echo(f"{new} is already the leader." if new == old else f"Transferred leadership from {old} to {new}.")

@@ -58,6 +58,12 @@ def test_leadership_goes_only_to_another_running_member(tools):
     assert tools.cluster.leaders == ["B"]
 
 
+def test_a_frozen_follower_delays_a_transfer_only_briefly(tools):
+    tools.frozen.add("C")
+    assert "Transferred leadership from A to B." in tools.run("transfer-leader B")
+    assert tools.waited_s < 3
+
+
 def test_a_leader_that_answers_slowly_can_be_relieved(tools):
     tools.reply_s = 3
     tools.when_sent("FAILOVER", lambda: setattr(tools, "reply_s", 0))
