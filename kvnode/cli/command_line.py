@@ -19,8 +19,15 @@ def running_command(**changes: object) -> str:
     return " ".join(map(shell_word, ["kvnode", str(command.name), *_words(command, changes)]))
 
 
-def cluster_arguments(**changes: object) -> list[str]:
-    """Return the running command's options that reach the cluster, for advice that names another command."""
+def cluster_arguments(node: str | None) -> list[str]:
+    """Return the running command's options that reach the cluster, for advice that names another command.
+
+    `node` replaces the addresses. Otherwise --cluster wins over --node, because most commands refuse the pair."""
+    changes: dict[str, object] = {}
+    if node:
+        changes = {"nodes": (node,), "cluster": None}
+    elif click.get_current_context().params["cluster"]:
+        changes = {"nodes": ()}
     return _words(click.command("cluster")(cluster_options(lambda: None)), changes)
 
 

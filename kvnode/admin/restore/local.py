@@ -83,12 +83,13 @@ class LocalCluster:
         if new.member_ids != tuple(member.id for member in self._members) or not new.fits(self._read_lineage()):
             raise Refusal(f"{self._data} belongs to another cluster or to a later restore. Nothing was changed")
         lines = []
+        store_name, node = partial(self._store_name, new), self._members[0].client_address
         for id in new.member_ids:
             if not (place := self._data / id).exists():
                 make_directories(REAL, place)
                 give_to_owner_of(self._data, place)
             with file.open("rb") as stream:
-                lines.append(swap_in(read_header(stream), stream, id, place, partial(self._store_name, new)))
+                lines.append(swap_in(read_header(stream), stream, id, place, store_name, node))
         start = "the cluster with `kvnode cluster`"
         if new.member_ids == (single_node.ID,):
             start = (

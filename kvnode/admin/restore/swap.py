@@ -34,14 +34,18 @@ from kvnode.log.record import BadRecord
 _USERS = "Any changes of users or settings among them must be repeated."
 
 
-def swap_in(new: NewCluster, stream: IO[bytes], id: str, directory: Path, switch_settings: Callable[[], None]) -> str:
-    """Return a line for the operator. Raises Failure, LogError, BadRecord or OSError."""
+def swap_in(
+    new: NewCluster, stream: IO[bytes], id: str, directory: Path, switch_settings: Callable[[], None], node: str = ""
+) -> str:
+    """Return a line for the operator. Its advice names `node`, if given, as the way to the cluster.
+
+    Raises Failure, LogError, BadRecord or OSError."""
     with _stopped(directory) as place:
         found = _cluster_of(place, id, new)
         # Safety: A repeated command must not take back the writes that the new cluster has accepted since.
         if found == new.id and not _was_started_empty(place, new):
             switch_settings()
-            left_out = _left_out(new.kept(place), place, new)
+            left_out = _left_out(new.kept(place), place, new, node)
             return f"{directory} is already restored, so its data is unchanged.{left_out}"
         if found and found == new.continues:
             _refuse_later_entries(place, new)
@@ -56,7 +60,7 @@ def swap_in(new: NewCluster, stream: IO[bytes], id: str, directory: Path, switch
         kept = _vacate(place, new)
         rename_durably(made, place)
     old_places = [kept] if kept else moved
-    old_data = "".join(f" The old data is kept in {old}.{_left_out(old, place, new)}" for old in old_places)
+    old_data = "".join(f" The old data is kept in {old}.{_left_out(old, place, new, node)}" for old in old_places)
     return f"Restored {directory} to seq {new.seq}.{old_data}"
 
 
@@ -82,7 +86,7 @@ def _former_identities(*directories: Path) -> tuple[str, ...]:
     return tuple(sorted(found - {""}))
 
 
-def _left_out(kept: Path, place: Path, new: NewCluster) -> str:
+def _left_out(kept: Path, place: Path, new: NewCluster, node: str) -> str:
     """Describe the writes in the old directory that the restore leaves out.
 
     The old cluster may have served since the restore was prepared, or this member did not answer then."""
@@ -97,6 +101,7 @@ def _left_out(kept: Path, place: Path, new: NewCluster) -> str:
     if writes is None:
         return ""
     command = f"kvnode recover {shlex.quote(str(kept))} --other-cluster --until-seq {writes.last_seq}"
+    command += f" --node {shlex.quote(node)}" if node else ""
     return (
         f" {writes}. Once the cluster serves, `{command}` shows and copies the missing keys. If several servers print "
         f"such a command, start with the highest seq. {_USERS}"

@@ -62,8 +62,8 @@ def print_newer_writes(newer: Sequence[NewerWrites], request: RestoreRequest, ne
         source = [str(place) for place in request.sources[:1]]
         point = ["--until-seq", str(new.seq)] if has_point else ["--until-time", "now"]
         other = [] if all(writes.continues_source for writes in newer) else ["--other-cluster"]
-        node = {"nodes": (new.members[0].client_address,)} if new.member_ids == (single_node.ID,) else {}
-        command = " ".join(map(shell_word, ["kvnode", "recover", *source, *point, *other, *cluster_arguments(**node)]))
+        node = new.members[0].client_address if new.member_ids == (single_node.ID,) else None
+        command = " ".join(map(shell_word, ["kvnode", "recover", *source, *point, *other, *cluster_arguments(node)]))
         echo(
             f"To keep them, leave their cluster in place or restore that one, and add old keys with:\n  {command}",
             err=True,

@@ -22,7 +22,7 @@ from kvnode.log.files import REAL, RealFiles
 from kvnode.log.recovery import open_log
 from kvnode.log.wal import LogOptions
 from kvnode.runtime.disk.opening import StartError, _adopt_restored_name, _refuse_unfinished_restore
-from tests.support.cli.running import done, output_of, refused
+from tests.support.cli.running import done, output_of, refused, run
 from tests.support.cli.small_logs import append, make, tree
 from tests.support.cli.virtual_tools import VirtualTools
 from tests.support.small_cluster import Cluster
@@ -259,6 +259,14 @@ def test_root_leaves_all_files_to_the_nodes_user(cluster, is_new_machine):
         shutil.rmtree("var")
     done(*on("A"))
     assert {(path.stat().st_uid, path.stat().st_gid) for path in paths()} == {(65534, 65534)}
+
+
+def test_the_advice_to_recover_reaches_a_local_cluster_on_other_ports():
+    make(Path("data/C"), "C")
+    cluster = "A=127.0.0.1:1/2,B=127.0.0.1:3/4,C=127.0.0.1:5/6"
+    result = run("restore", "data/C", "--until-seq", "3", "--cluster", cluster, "--node", "127.0.0.1:3")
+    assert f"  kvnode recover data/C --until-seq 3 --cluster {cluster}\n" in result.output
+    assert "--other-cluster --until-seq 5 --node 127.0.0.1:1`" in result.output
 
 
 def test_a_local_cluster_is_restored_from_one_of_its_own_directories():
