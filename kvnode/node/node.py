@@ -310,7 +310,7 @@ class Node:
         self.peers.on_change()
         self.disk.on_change()
         self.repair.divergence_detector.cancel()
-        self.cluster.time.on_leader_change()
+        self.cluster.time.confirm_again()
         if self.raft.leading:
             self._led_term = self.applier.led_term = self.raft.term
             self.services.batches.propose_alone(self.cluster.version.first_entry())

@@ -23,7 +23,7 @@ ROUND_INTERVAL_MS: Final = 250.0
 FRESH_MS: Final = 1000.0
 """How long a reading stays valid. A longer election timeout extends this, so a slow network still yields readings."""
 CLOCK_STEP_MS: Final = 50.0
-"""A step of the local wall clock by more than this starts a round at once."""
+"""A step of the local wall clock by more than this makes the node confirm its time again."""
 TOLERANCE_MS: Final = 20.0
 """Time is not moved back by less than this, so timestamps do not decrease while the clocks are healthy."""
 LOGGED_CORRECTION_MS: Final = 250.0
@@ -48,7 +48,8 @@ class Round:
 class ClusterTime:
     """This node's estimate of the cluster time, with which it keeps `keyspace.now_ms` current.
 
-    `is_confirmed` means that a quorum or the leader has confirmed the time in this term."""
+    `is_confirmed` means that a quorum or the leader has confirmed the time, in this term and since the last step of the
+    local wall clock."""
 
     def __init__(self, node: NodeContext, peers: Peers, last_record_ms: int, on_confirmed: Callable[[], None]) -> None:
         self.is_confirmed = False
@@ -88,11 +89,13 @@ class ClusterTime:
     def begin_turn(self) -> None:
         turn = self._turn
         if not -CLOCK_STEP_MS <= turn.wall_ms - turn.now_ms - self._wall_offset_ms <= CLOCK_STEP_MS:
-            self._start_round()
+            # Safety: the machine may have been suspended, and its monotonic clock with it. A TTL that is set from
+            # that time would be too short.
+            self.confirm_again()
         self._keyspace.now_ms = int(turn.now_ms + self._offset_ms) if self._is_set else self.now_ms
 
-    def on_leader_change(self) -> None:
-        """Discard all rounds, because the previous leader may have corrected the time after they started."""
+    def confirm_again(self) -> None:
+        """Discard all rounds, because the time may have jumped since they started. A change of leader needs this."""
         self.is_confirmed = self._tracks_leader = False
         self._rounds.clear()
         self._start_round()

@@ -106,6 +106,18 @@ def test_a_former_leader_keeps_no_gain_that_its_followers_never_saw(version: int
     assert 2800 < cluster.client("C").ask("PTTL lock") <= 3000
 
 
+def test_a_leader_that_was_suspended_corrects_its_time_before_it_serves() -> None:
+    cluster = led_by("A")
+    assert cluster.client("A").ask("SET token 1 PX 1000") == b"OK"
+    client = cluster.client("A")
+    for host in cluster.hosts.values():  # The wall clocks advance, and the monotonic ones do not.
+        host.wall_offset_ms += 2000
+    client.send("GET token").send("SET lock first PX 3000")
+    cluster.run(400)
+    assert client.take() == [None, b"OK"]
+    assert client.ask("PTTL lock") >= 2600
+
+
 def test_a_fast_leader_is_corrected() -> None:
     cluster = led_by("A")
     drift(cluster, "A", 10)
