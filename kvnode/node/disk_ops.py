@@ -348,7 +348,9 @@ class FindPart:
     """Look for a partly downloaded checkpoint."""
 
     def perform(self, log: WriteAheadLog | DamagedLog) -> ev.Event:
-        return ev.PART_FOUND(*find_part(log.files, log.directory))
+        with log.operations("resume an incoming checkpoint"):
+            part = find_part(log.files, log.directory)
+        return ev.PART_FOUND(*part)
 
 
 @dataclass(frozen=True, slots=True)

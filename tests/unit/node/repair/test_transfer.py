@@ -6,7 +6,8 @@ from math import inf
 
 import pytest
 
-from kvnode.node.disk_ops import SavePiece
+from kvnode.log.errors import DiskError
+from kvnode.node.disk_ops import FindPart, SavePiece
 from kvnode.node.peers import wire
 from kvnode.node.repair import record_fetcher, transfer
 from kvnode.node.repair.record_fetcher import ANSWER_MS_MAX
@@ -67,6 +68,15 @@ def test_stalled_disk_stops_the_requests() -> None:
     assert sum(isinstance(op, SavePiece) for op in cluster.hosts["C"].ops) == PIECES_MAX
     cluster.start_disk("C")
     finish(cluster, 20)
+
+
+def test_disk_error_while_resuming_a_transfer_is_explained() -> None:
+    cluster = fetching(8)
+    cluster.run(PIECE_INTERVAL_MS)
+    host = cluster.hosts["C"]
+    host.disk.fail_at = {len(host.disk.calls) + n: OSError(5, "Broken") for n in range(3)}
+    with pytest.raises(DiskError, match=r"Could not resume an incoming checkpoint .* Check the disk"):
+        FindPart().perform(host.log)
 
 
 def test_piece_may_take_longer_than_the_timeout_on_a_slow_link(monkeypatch: pytest.MonkeyPatch) -> None:
