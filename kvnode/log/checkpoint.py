@@ -58,7 +58,7 @@ HEADER_TYPES: Final = {1: [str, int, int, int, int], 2: [str, int, int, int, int
 """The types of the header's fields for each format number."""
 PREAMBLE: Final = ("VERSION", "IDENTITY", "MEMBERS", "SETTING", "FUNCTIONLOAD", "SCRIPTLOAD")
 """The entries before the first key."""
-BLOCK_BYTES: Final = 64 * 1024
+BLOCK_BYTES = 64 * 1024
 DIGEST_BYTES: Final = 16
 ARRAY_HEADER_BYTES_MAX: Final = 5
 _PACKED_END: Final[bytes] = msgpack.packb("end")

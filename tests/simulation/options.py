@@ -210,11 +210,10 @@ class Options:
     def __str__(self) -> str:
         return " ".join(f"{field.name}={getattr(self, field.name)}" for field in fields(self))
 
-    @contextmanager
-    def applied(self) -> Iterator[None]:
-        """Temporarily patch the node's module-level limits with the values of these options."""
+    def limits(self) -> tuple[tuple[object, str, float], ...]:
+        """Return the owner, the name and the value of each of the node's limits that these options change."""
         reply_bytes_max = self.reply_bytes_max
-        limits = (
+        return (
             (tail, "TAIL_BYTES_MAX", self.tail_bytes_max),
             (follower, "FORWARD_BYTES_MAX", self.forward_bytes_max),
             (sender, "FORWARD_BYTES_MAX", self.forward_bytes_max),
@@ -257,6 +256,11 @@ class Options:
             (database, "REMOVED_SPARE_BYTES", self.removed_spare_bytes),
             *packed_limits(self.packed_count),
         )
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        """Temporarily patch the node's limits with the values of these options."""
+        limits = self.limits()
         before = [(owner, name, getattr(owner, name)) for owner, name, _ in limits]
         try:
             for owner, name, value in limits:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.simulation.options import draw
 from tests.simulation.run import run
 from tests.support.cluster.harness import ROOT, is_build_current
 
@@ -23,6 +24,11 @@ assert kvnode.node.node.__file__.endswith(".so"), kvnode.node.node.__file__
 results = [tests.simulation.run.run(seed) for seed in range({SEEDS.start}, {SEEDS.stop})]
 print(json.dumps([[result.violation, result.events, result.trace] for result in results]))
 """
+
+
+def test_no_patched_limit_is_inlined_by_the_compiler() -> None:
+    for owner, name, _ in draw(1).limits():
+        assert "Final" not in str(getattr(owner, "__annotations__", {}).get(name)), name
 
 
 @pytest.mark.skipif(not is_build_current(), reason="kvnode is not compiled here, or was changed since")

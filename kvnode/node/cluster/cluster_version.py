@@ -15,7 +15,6 @@ stopped for a rollback, whatever it advertised before.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 from kvnode import log_events, versions
 from kvnode.node.context import NodeContext
@@ -23,7 +22,7 @@ from kvnode.node.peers.peers import Peers
 from kvnode.node.peers.wire import CONTROL
 from kvnode.store.effects import Entry
 
-RAISE_DELAY_MS: Final = 60_000.0
+RAISE_DELAY_MS = 60_000.0
 """How long all members must stay connected after an upgrade before the version rises."""
 
 

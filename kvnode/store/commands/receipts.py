@@ -39,7 +39,7 @@ RECEIPTS: Final = events.RECEIPTS
 RETURN: Final = b"\0RETURN"
 FIRST_OWN_ARGUMENT: Final = 3
 """A protected pop is `\\0NAME id previous argument...`, where `previous` is a receipt to delete, or empty."""
-MOVED_BYTES_MAX: Final = 1024 * 1024
+MOVED_BYTES_MAX = 1024 * 1024
 """A larger element that was moved is described by its checksum."""
 COPIED_BYTES_MAX: Final = 32 * 1024 * 1024
 """Below cluster version 5, a larger one gets no receipt, because two copies may not fit in a record."""
