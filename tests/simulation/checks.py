@@ -245,7 +245,8 @@ class Checks:
         rivals = tuple(each.id for each in leaders) if len(leaders) > 1 else ()
         if rivals != self._rivals:
             self._rivals, self._rivals_since_ms = rivals, self.world.now_ms
-        is_brief = self.world.now_ms - self._rivals_since_ms <= self._rivals_ms_max
+        since_ms = max([self._rivals_since_ms, *(each.resumed_ms for each in leaders)])  # All may have been paused.
+        is_brief = self.world.now_ms - since_ms <= self._rivals_ms_max
         self._require(not rivals or is_brief, host, f"S13 {' and '.join(rivals)} both remain leaders")
 
     def _check_progress(self, host: Host, node: Node) -> None:

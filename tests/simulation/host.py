@@ -69,6 +69,7 @@ class Host(Machine):
         self.wall_clock_drifts = False
         self.version_max = world.options.first_version
         self.is_paused = False
+        self.resumed_ms = 0.0
         self.client_pause_ms = 0.0
         """The last time at which the node had a CLIENT PAUSE in effect."""
         self.stopping_since_ms: float | None = None
@@ -309,7 +310,7 @@ class Host(Machine):
     def resume(self, life: int) -> None:
         if self.is_paused and self.life == life:
             self.world.log(f"{self.id} goes on")
-            self.is_paused = False
+            self.is_paused, self.resumed_ms = False, self.world.now_ms
             self.stalls_until_ms = max(self.stalls_until_ms, self.world.now_ms + 1)
             for connection in self.clients.values():
                 connection.was_held = True
@@ -425,6 +426,9 @@ class Host(Machine):
         for level, text, fields in outputs.log_events:
             if text.startswith("checkpoints differ"):
                 raise Violation(f"S17 the same log produced different checkpoints: {fields}")
+            if text == "checkpoint fetched" and self.world.rolled_back_at is not None:
+                # It may replace the lost history, which no node can notice once the leader has compacted its log.
+                self.world.rolled_back_at = self.world.tick()
             if text.startswith("set aside: this log is not") and self.world.rolled_back_at is not None:
                 self.world.rolled_back_at = self.world.tick()  # Its replies so far may come from the lost history.
                 self.is_corrupted |= fields["after_seq"] == 0  # A crash in this truncation can look like corruption.

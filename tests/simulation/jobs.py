@@ -15,6 +15,7 @@ from tests.simulation.model import RECEIPTS, Model, effects_of
 from tests.simulation.world import Violation
 
 KEYS = (LIST.encode(), SORTED_SET.encode(), RECORDED.encode())
+DRIFT_CORRECTION_MS = 100
 WAIT_MS_MAX = 40_000.0
 """Allows for the cluster to recover, and then for the longest pause or two scans of the receipts."""
 
@@ -76,15 +77,18 @@ class Jobs:
         self._check_pauses(records)
 
     def _check_pauses(self, records: list[Record]) -> None:
-        """A jump of all clocks ends a pause, and the log does not show a jump that was corrected between records."""
+        """A jump of all clocks ends a pause, and the log does not show a jump that was corrected between records.
+
+        A record gets its time after its commands have run, and a leader may correct its drift in between."""
         end_ms = 0
+        slack_ms = DRIFT_CORRECTION_MS if self.world.options.clock_drift else 0
         for record in records:
             for seq, entry in enumerate(record.entries, record.first_seq):
                 effects = [effect for _, effect in effects_of(entry) if len(effect) > 1]
                 if [effect[0] for effect in effects if effect[1] == RECEIPTS] == ["HDEL"]:
                     self.world.count("receipts returned", any(effect[1] in KEYS for effect in effects))
                     continue
-                if record.time_ms >= end_ms or self.world.were_clocks_ahead:
+                if record.time_ms + slack_ms >= end_ms or self.world.were_clocks_ahead:
                     end_ms = 0
                 for verb, key, *operands in effects:
                     if (verb, key) == ("SETTING", b"client-pause"):

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
+from math import inf
 
 from kvnode.config.config import Member
 from tests.simulation.client_connection import ClientConnection
@@ -241,10 +242,14 @@ class Operator:
     # After the faults
 
     def settle(self) -> None:
-        """Remove the absent members, wait for all changes to end, and switch off the machines that are no members."""
+        """Remove the absent members, wait for all changes to end, and switch off the machines that are no members.
+
+        A learner gets more time while it gains on the others, because the smallest windows make a catch-up slow."""
         world = self.world
-        end_ms = world.now_ms + SETTLE_MS
+        end_ms, least_lag = world.now_ms + SETTLE_MS, inf
         while reason := self._why_unsettled():
+            if (lag := self._lag_of_learner()) < least_lag:
+                end_ms, least_lag = world.now_ms + SETTLE_MS, lag
             if world.now_ms > end_ms:
                 raise Violation(f"S25 {reason}: {self._members.committed}: {'; '.join(map(repr, self.hosts))}")
             for id in self._absent():
@@ -257,6 +262,11 @@ class Operator:
         for change in sorted(self._committed_changes()):
             if not self._unrefused[change]:
                 raise Violation(f"S25 MEMBER {' '.join(change)} is committed, although every attempt was refused")
+
+    def _lag_of_learner(self) -> float:
+        seqs = {host.id: host.node.raft.index.last_seq for host in self.hosts if host.node}
+        learners = self._members.committed.learners
+        return min((max(seqs.values()) - seqs[id] for id in learners if id in seqs), default=inf)
 
     def _update_useless_lists(self) -> None:
         """A node that has lost its identity cannot recognize its cluster if it lists no running member.

@@ -19,8 +19,21 @@ from tests.simulation.world import Violation, World
 
 
 def check_calls(world: World, model: Model, calls: list[Call]) -> None:
-    """After a disk rollback, only later calls are checked, and their recorded commit seqs are ignored."""
-    _Checker(world, model).run([call for call in calls if call.sent > (world.rolled_back_at or 0)])
+    """After a disk rollback, only later calls are checked, and their recorded commit seqs are ignored.
+
+    Two commands may make the same change. If one takes the entry that the other needs, the check starts over."""
+    calls = [call for call in calls if call.sent > (world.rolled_back_at or 0)]
+    barred: set[tuple[Call, int]] = set()
+    first_violation = None
+    while True:
+        checker = _Checker(world, model, barred)
+        try:
+            return checker.run(calls)
+        except Violation as violation:
+            first_violation = first_violation or violation
+            if checker.contested is None:
+                raise first_violation from None
+            barred.add(checker.contested)
 
 
 def _is_worker_change(change: Change) -> bool:
@@ -39,7 +52,11 @@ def _matches(reply: Any, expected: Any) -> bool:
 
 
 class _Checker:
-    def __init__(self, world: World, model: Model) -> None:
+    def __init__(self, world: World, model: Model, barred: set[tuple[Call, int]]) -> None:
+        self.contested: tuple[Call, int] | None = None
+        """A claim to an entry that the failed call would also explain."""
+        self._barred = barred
+        self._claims: dict[int, Call] = {}
         self._world = world
         self._model = model
         self._is_complete = world.rolled_back_at is None
@@ -72,11 +89,18 @@ class _Checker:
         first, last = (
             (max(least, call.sent_seq), call.answered_seq) if self._is_complete else (least, self._model.last_seq)
         )
+        contested = None
         for seq, is_write in self._candidates(call, first, last):
-            if call.reported_seq in (None, seq):
-                if is_write:
-                    del self._unclaimed[seq]
-                return seq if is_write or call.reported_seq is None else first
+            if call.reported_seq not in (None, seq) or (is_write and (call, seq) in self._barred):
+                continue
+            if not is_write:
+                return seq if call.reported_seq is None else first
+            if seq in self._unclaimed:
+                del self._unclaimed[seq]
+                self._claims[seq] = call
+                return seq
+            contested = self._claims[seq], seq
+        self.contested = contested
         suffix = "" if call.reported_seq is None else f", or not at its reported seq ({call.reported_seq})"
         raise Violation(f"S21 {call}: is not true from seq {first} to {last}{suffix}")
 
@@ -84,7 +108,7 @@ class _Checker:
         """Yield each seq at which the reply is true, and whether the command wrote the entry there."""
         forms: list[Command] = []  # `$` may have been resolved at any seq so far
         for seq in range(first, last + 1):
-            if seq > first and seq in self._unclaimed and b"$" not in call.command:
+            if seq > first and (seq in self._unclaimed or seq in self._claims) and b"$" not in call.command:
                 reply, has_written = self._write(call, seq)
                 if has_written and _matches(call.reply, reply):
                     yield seq, True
