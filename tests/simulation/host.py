@@ -317,12 +317,19 @@ class Host(Machine):
             self._post_turn()
 
     def suspend(self, duration_ms: float) -> None:
-        """Pause the process and the monotonic clock, as when a virtual machine is suspended."""
+        """Pause the process and the monotonic clock, as when a virtual machine is suspended.
+
+        A leader that sees its wall clock jump serves nothing until a quorum answers. That would mask a fault in its
+        reads, so a deposed one does not see the jump, as under a hypervisor that hides the pause from both clocks."""
         life, suspended_ms = self.life, self.now_ms
 
         def wake() -> None:
             if self.is_paused and self.life == life:
-                self._clock_offset_ms -= self.now_ms - suspended_ms - 1
+                hidden_ms = self.now_ms - suspended_ms - 1
+                self._clock_offset_ms -= hidden_ms
+                rafts = [each.node.raft for each in self.network.hosts.values() if each.node]
+                if self.node and any(raft.leading and raft.term > self.node.raft.term for raft in rafts):
+                    self.node.cluster.time._wall_offset_ms += hidden_ms
                 self.resume(life)
 
         self.pause()
