@@ -171,8 +171,9 @@ class Leader:
         waited_ms = raft.now_ms - progress.progress_ms
         if progress.streaming and progress.is_positioned and waited_ms < raft.options.election_timeout_ms:
             return  # a stale reply: the missing records are already in flight
-        if not is_here and seq <= index.base_seq != 0:
+        if seq < index.base_seq:
             progress.streaming = False
+            progress.conflict_hints = progress.diverged_seq = 0
             raft.output.behind.append(progress.peer)
             return
         if not is_here:
@@ -183,8 +184,7 @@ class Leader:
                 if waited_ms < raft.options.heartbeat_ms / 2:
                     return  # rate-limit the hints, because older releases retry without a delay
                 progress.progress_ms = raft.now_ms
-            end = index.end_at_or_before(seq, position.last_term)
-            raft.emit(progress.peer, m.ConflictHint(raft.term, end, index.term_at(end)))
+            raft.emit(progress.peer, self._conflict_hint(position))
             return
         progress.conflict_hints = progress.diverged_seq = 0
         if (not progress.streaming or progress.match_seq == 0) and seq < index.last_seq > progress.catch_up_to:
@@ -193,6 +193,16 @@ class Leader:
         progress.sent_seq = seq
         progress.streaming = progress.must_append = progress.is_positioned = True
         progress.progress_ms = raft.now_ms
+
+    def _conflict_hint(self, position: m.LogPosition) -> m.ConflictHint:
+        """A follower with another record at the base backs up past it, and then fetches a checkpoint.
+
+        If it has committed that record, it cannot back up, and the repeated hints reveal the divergence."""
+        index = self.raft.index
+        if position.last_seq == index.base_seq != 0:
+            return m.ConflictHint(self.raft.term, index.base_seq - 1, position.last_term)
+        end = index.end_at_or_before(position.last_seq, position.last_term)
+        return m.ConflictHint(self.raft.term, end, index.term_at(end))
 
     def _maybe_end_catch_up(self, progress: Progress) -> None:
         raft = self.raft

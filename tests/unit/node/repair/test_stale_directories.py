@@ -89,6 +89,32 @@ def test_a_diverged_member_with_only_a_checkpoint_resyncs(records: int, entries:
     assert have_converged(cluster, "A", "B", "C")
 
 
+def test_a_quorum_that_has_committed_another_entry_at_the_leaders_base_prevails() -> None:
+    cluster = led_by("C", retain_bytes=0)
+    write(cluster, OLD, 3, 1)
+    copies = {id: cluster.hosts[id].disk.copy() for id in "AB"}
+    for id in "BC":
+        cluster.elect(id)
+        cluster.run(200)
+    for _ in range(3):
+        write(cluster, LOST, 3, 1)
+        assert cluster.client("C").wait_for("SAVE") == b"OK"
+    cluster.run(200)
+    base_seq = cluster["C"].raft.index.base_seq
+    cluster.crash(*"ABC")
+    for id, disk in copies.items():
+        cluster.hosts[id].disk = disk
+    cluster.start("A", "B")
+    cluster.elect("A")
+    write(cluster, OLD, base_seq - cluster["A"].raft.index.last_seq, 1)
+    assert cluster["B"].raft.commit_seq == base_seq
+    cluster.start("C")
+    cluster.elect("C")
+    cluster.run_until(lambda: cluster.hosts["C"].logged("set aside: this log is not the cluster's"), 5000)
+    cluster.run(3000)
+    assert cluster.client("C").wait_for("GET k") == OLD
+
+
 def test_diverged_member_and_leader_both_log_the_divergence() -> None:
     cluster = rolled_back_cluster("AB")
     cluster.start("A", "B")
