@@ -109,7 +109,9 @@ def after_timeout(connection: ClientConnection, ms: float, check: Callable[..., 
         else:
             check(*arguments)
 
-    host.world.after(ms, on_time)
+    # The commands behind a HELLO or an AUTH begin only after it, and it waits for the cooldown.
+    is_delayed = node is not None and node.long_turns.is_cooling_down
+    host.world.after(ms + is_delayed * host.world.options.election_ms, on_time)
 
 
 def pick_node(hosts: Sequence[Host], random: Random) -> Host | None:
