@@ -24,10 +24,12 @@ _POSITIONS = count(SystemRandom().randrange(len(PORTS)))
 
 def reserve_port(reservations: ExitStack, offset: int = 0) -> int:
     """Reserve a free port, and the one `offset` above it, until `reservations` is closed. Raises OSError."""
+    # The second port is in `PORTS` too, unless the offset would leave too few pairs there.
+    highest = PORTS[-1] if offset <= len(PORTS) // 2 else 65_535
     for _ in PORTS:
         port = PORTS[next(_POSITIONS) % len(PORTS)]
         with ExitStack() as attempt:
-            if port + offset <= 65_535 and all(_reserve(attempt, each) for each in {port, port + offset}):
+            if port + offset <= highest and all(_reserve(attempt, each) for each in {port, port + offset}):
                 reservations.push(attempt.pop_all())
                 return port
     pair = f" together with the port {offset} above it" if offset else ""

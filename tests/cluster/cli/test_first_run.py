@@ -16,7 +16,7 @@ import redis
 
 from kvnode.config.members import PEER_PORT_OFFSET
 from kvnode.local.ports import reserve_port
-from tests.support.cluster.harness import HANG_S, eventually, free_ports, node_environment, program, reserve_client_port
+from tests.support.cluster.harness import HANG_S, eventually, free_ports, node_environment, program
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ def cleanup(tmp_path, monkeypatch):
 
 @pytest.fixture
 def port(cleanup):
-    return reserve_client_port(cleanup)
+    return reserve_port(cleanup, PEER_PORT_OFFSET)
 
 
 def run(line, code=0, **variables):
@@ -60,7 +60,7 @@ def start(cleanup, words):
 def test_a_single_node_keeps_its_data_through_a_kill_a_new_port_and_a_restore(cleanup, port):
     node, client = start(cleanup, f"--port {port}")
     client.set("color", "green")
-    other = reserve_client_port(cleanup)
+    other = reserve_port(cleanup, PEER_PORT_OFFSET)
     assert "is in use" in run(f"kvnode start --port {other}", 2)
     run(f"kvnode backup a.backup --node :{port}")
     assert "is in use" in run(f"kvnode restore a.backup --port {port}", 2)
@@ -80,7 +80,7 @@ def test_a_single_node_keeps_its_data_through_a_kill_a_new_port_and_a_restore(cl
 def test_a_single_node_grows_to_three_and_opens_no_other_directory(cleanup, port):
     node, client = start(cleanup, f"--port {port}")
     client.set("color", "green")
-    ports = {id: reserve_client_port(cleanup) for id in "BC"}
+    ports = {id: reserve_port(cleanup, PEER_PORT_OFFSET) for id in "BC"}
     adds = [f"kvnode member add {id}=127.0.0.1:{each} --node :{port}" for id, each in ports.items()]
     join = re.search(r"--join \w+", run(adds[0], 2))[0]
     kill(node)

@@ -154,6 +154,13 @@ def test_a_reserved_port_is_skipped_although_nothing_listens_on_it(monkeypatch):
         assert ports.reserve_port(reservations) != port
 
 
+@pytest.mark.parametrize(("offset", "highest"), [(1, ports.PORTS[-1]), (10_000, ports.PORTS[-1]), (40_000, 65_535)])
+def test_the_second_port_of_a_pair_is_below_the_ephemeral_range_if_the_offset_allows_it(monkeypatch, offset, highest):
+    monkeypatch.setattr(ports, "_POSITIONS", count(len(ports.PORTS) - 1))
+    with ExitStack() as reservations:
+        assert ports.reserve_port(reservations, offset) + offset <= highest
+
+
 def test_a_start_is_repeated_on_other_ports_after_a_conflict(monkeypatch):
     taken = []
 

@@ -19,6 +19,7 @@ from pathlib import Path
 import pytest
 import redis
 
+from kvnode.local.ports import reserve_port
 from kvnode.versions import SUPPORTED
 from tests.support.cluster.harness import (
     HANG_S,
@@ -29,7 +30,6 @@ from tests.support.cluster.harness import (
     free_ports,
     node_environment,
     program,
-    reserve_client_port,
 )
 from tests.support.cluster.manual import PAGES, section_blocks
 from tests.support.cluster.preloaded_resolver import PreloadedResolver
@@ -134,7 +134,7 @@ class Deployment(Cluster):
 
     def use_one_port_for_all(self) -> None:
         """For members that have their own addresses. The default peer port is the client port plus 10000."""
-        port = reserve_client_port(self._reservations)
+        port = reserve_port(self._reservations, 10_000)
         self.client_ports, self.peer_ports = dict.fromkeys(self.ids, port), dict.fromkeys(self.ids, port + 10_000)
         self.replacements[":3000"] = f":{port}"
 

@@ -29,8 +29,7 @@ from redis.backoff import NoBackoff
 from redis.exceptions import ClusterDownError, TryAgainError
 from redis.retry import Retry
 
-from kvnode.config.members import PEER_PORT_OFFSET
-from kvnode.local.ports import HOST, PORTS, reserve_port
+from kvnode.local.ports import HOST, reserve_port
 from kvnode.local.processes import is_stopped, spawn
 from tests.support import processes
 from tests.support.cluster.wire import HANG_S, Wire
@@ -79,16 +78,6 @@ def free_ports(count: int) -> list[int]:
     reservations = [ExitStack() for _ in range(count)]
     _loose_ports.extend(reservations)
     return [reserve_port(each) for each in reservations]
-
-
-def reserve_client_port(reservations: ExitStack) -> int:
-    """Reserve a port and its default peer port. No outgoing connection can take that, as both are in `PORTS`."""
-    while True:
-        with ExitStack() as attempt:
-            port = reserve_port(attempt, PEER_PORT_OFFSET)
-            if port + PEER_PORT_OFFSET in PORTS:
-                reservations.push(attempt.pop_all())
-                return port
 
 
 def node_environment() -> dict[str, str]:
