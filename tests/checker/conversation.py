@@ -147,6 +147,8 @@ class Conversation:
         """The number of requests sent."""
         self.is_over = False
         """Whether the node reads no more requests, as after QUIT or a protocol error."""
+        self.archived_seq = 0
+        """The highest seq that the fuzzer has reported as archived."""
         self._random = random
         self._prefix = prefix
         self._may_flush = may_flush
@@ -256,6 +258,10 @@ class Conversation:
         self._skips = False
         reply, runs = self._multi.take(command)
         self._follows_members |= any([word[:10].upper() for word in run] == [b"CLIENT", b"MEMBERS"] for run in runs)
+        for run in runs:
+            match [word[:20].upper() for word in run[:4]]:
+                case [b"BACKUP", b"ARCHIVED", seq, b"0" | b"1"] if seq.isdigit():
+                    self.archived_seq = max(self.archived_seq, int(seq))
         match [word[:10].upper() for word in command] if runs == [command] else []:
             case [b"CLIENT", b"REPLY", (b"ON" | b"OFF" | b"SKIP") as mode]:
                 is_silent = mode != b"ON"

@@ -116,9 +116,10 @@ class Archiver(SynchronousClient):
         self._require(self.checks.committed.get(end.seq) == end.checksum, f"takes {end}, which is not committed")
 
     def _check_reports(self, reply: object) -> None:
+        reported = max(self._end.seq, self.checks.archived_by_fuzzers)
         for host in self.checks.hosts:
             seq = dict(host.node.status.archive.fields()).get("archive_seq", 0) if host.node else 0
-            self._require(seq <= self._end.seq, f"is at {self._end}, but {host.id} reports seq {seq}")
+            self._require(seq <= reported, f"is at {self._end}, but {host.id} reports seq {seq}")
         self.rest()
 
     def _require(self, condition: bool, text: str) -> None:

@@ -86,6 +86,7 @@ class Checks:
         self.hosts = hosts
         self.committed: dict[int, int] = {0: 0}
         self.committed_seq = 0
+        self.archived_by_fuzzers = 0  # the highest seq that a fuzzer has reported as archived
         self._leaders: dict[int, str] = {}
         self._rivals: tuple[str, ...] = ()
         self._rivals_since_ms = 0.0

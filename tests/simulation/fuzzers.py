@@ -113,6 +113,7 @@ class Fuzzer:
         end = self.random.randrange(len(data)) + 1 if self.random.random() < 0.2 else len(data)
         data, self._unsent = data[:end], data[end:]
         self._conversation.sent(data)
+        self.checks.archived_by_fuzzers = max(self.checks.archived_by_fuzzers, self._conversation.archived_seq)
         connection.write(data)
         after_timeout(connection, self._answer_ms(), self._check_answered, connection, self._conversation.count)
 
