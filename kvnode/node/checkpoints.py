@@ -7,8 +7,8 @@
 3. The member then applies retention (log/retention.py).
 
 Each member also verifies its checkpoints periodically and rebuilds corrupt ones. If the newest cannot be rebuilt, it is
-fetched from a peer. A member that is low on disk space deletes retained log and requests a checkpoint early
-(log/space.py).
+fetched from a peer, and so is a new one that corrupt records keep this member from building. A member that is low on
+disk space deletes retained log and requests a checkpoint early (log/space.py).
 
 Safety: retention runs only right after a job (job.py), with the checkpoints that the job has verified.
 
@@ -289,10 +289,13 @@ class Checkpoints:
             if cause == job.CORRUPT and self._raft.peers:
                 self._records.checkpoint_receiver.begin(seq, "that of this node is damaged")
         elif cause != job.UNSEALED:
-            self._failed_seq, self._attempted_seq = seq, 0
-            self._fold_due_ms = now_ms + FOLD_AGAIN_MS
             if cause == job.CORRUPT:
                 self._check_due_ms = now_ms  # The previous checkpoint may be the corrupt input.
+                # The peers may compact the corrupt records before the scrubber finds them. This log would grow forever.
+                if self._failed_seq and any(made.seq > self.seq for made in self._made.values()):
+                    self._records.checkpoint_receiver.begin(seq, "the log of this node is corrupt")
+            self._failed_seq, self._attempted_seq = seq, 0
+            self._fold_due_ms = now_ms + FOLD_AGAIN_MS
 
     def on_told(self, peer: str, message: CheckpointMade) -> None:
         self._made[peer] = message
@@ -379,6 +382,13 @@ class Checkpoints:
         Nothing is sent until the retained log has been read, because it may still contain the missing entries."""
         if self.has_read_history:
             self._peers.send(peer, Behind(self._raft.term, self._raft.index.base_seq))
+
+    def tell_to_skip(self, peer: str, last_seq: int) -> None:
+        """Tell a follower to fetch a checkpoint, because it needs corrupt records that no member has supplied.
+
+        The others may have compacted them. The follower would then wait until this node does, which takes writes."""
+        if self._raft.leading is not None and last_seq <= max(self.seq, self._applier.checkpoint_seq):
+            self._peers.send(peer, Behind(self._raft.term, last_seq))
 
     def on_history(self, found: Run | bool, base: RecordEnd, reason: str) -> None:
         """Add a segment of the retained log to the index. `base` is the end of the record before that segment."""

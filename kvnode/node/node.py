@@ -125,7 +125,7 @@ class Node:
         self.long_turns = LongTurns(node, sessions, reads, peers, process.resend)
         self.cluster = cluster = Cluster(node, sessions, reads, peers, recovered)
         self.storage = Storage(node, peers, cluster.time)
-        self.repair = repair = Repair(node, peers, self._resync)
+        self.repair = repair = Repair(node, peers, self._resync, self._skip_corrupt_records)
         self.checkpoints = Checkpoints(node, peers, repair.record_server, recovered)
         self.status = status = NodeStatus(
             node,
@@ -482,6 +482,9 @@ class Node:
     def _resync(self, after_seq: int, reason: str) -> None:
         if self.cluster.split_guard.may_resync(after_seq):
             self.restart.resync(after_seq, reason)
+
+    def _skip_corrupt_records(self, peer: str, last_seq: int) -> None:
+        self.checkpoints.tell_to_skip(peer, last_seq)
 
     def _stop_serving(self) -> None:
         self.services.member_requests.fail_all()

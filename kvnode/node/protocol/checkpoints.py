@@ -9,7 +9,7 @@ from dataclasses import dataclass
 class Behind:
     """The leader of `term` tells a follower to fetch a checkpoint at `seq` or later.
 
-    The leader's log starts after `seq`, and the follower's log ends before that."""
+    The leader's log starts after `seq` or is corrupt up to it, and the follower's log ends before that."""
 
     term: int
     seq: int

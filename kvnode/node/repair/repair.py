@@ -15,9 +15,15 @@ from kvnode.node.repair.transfer import CheckpointReceiver
 
 
 class Repair:
-    def __init__(self, node: NodeContext, peers: Peers, resync: Callable[[int, str], None]) -> None:
-        """`resync(after_seq, reason)` truncates a diverged log and restarts the node."""
-        self.scrubber = Scrubber(node, peers)
+    def __init__(
+        self,
+        node: NodeContext,
+        peers: Peers,
+        resync: Callable[[int, str], None],
+        on_lacking: Callable[[str, int], None],
+    ) -> None:
+        """`resync(after_seq, reason)` truncates a diverged log and restarts the node. `on_lacking` is Scrubber's."""
+        self.scrubber = Scrubber(node, peers, on_lacking)
         self.checkpoint_receiver = CheckpointReceiver(node.turn, peers.links, node.nonces.checkpoint_fetch)
         self.record_server = RecordServer(
             node.turn, peers, self.scrubber, self.checkpoint_receiver, node.nonces.request

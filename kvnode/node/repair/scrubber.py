@@ -9,12 +9,14 @@ identical to the lost data.
 
 The node's applied state is unaffected, so it remains a voter. A leader transfers leadership, however, because its disk
 is suspect. If the corrupt records are uncommitted and no peer has them, the node refuses to lead at all. It could not
-replicate its log past them, and the other members can elect a leader without it.
+replicate its log past them, and the other members can elect a leader without it. If a checkpoint covers them, a
+follower that needs them fetches that checkpoint instead.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
 
@@ -46,8 +48,10 @@ class _Bad:
 
 
 class Scrubber:
-    def __init__(self, node: NodeContext, peers: Peers) -> None:
+    def __init__(self, node: NodeContext, peers: Peers, on_lacking: Callable[[str, int], None]) -> None:
+        """`on_lacking(peer, last_seq)` reports a peer that lacks a corrupt range which no other peer has supplied."""
         self.raft = node.raft
+        self._on_lacking = on_lacking
         self._peers = peers
         self._pause_ms = node.config.scrub_pause_ms
         self._turn = node.turn
@@ -252,8 +256,11 @@ class Scrubber:
             told = ", ".join(f"{peer}: {why}" for peer, why in sorted(answers.items())) or "none"
             fields: dict[str, object] = {"from_seq": bad.after_seq + 1, "to_seq": bad.last_seq, "answers": told}
             self._note_repeatedly(log_events.RECORDS_UNAVAILABLE, fields)
-            if answers and all(why in (ENDS, DIFFERS) for why in answers.values()):
+            lacking = [peer for peer, why in answers.items() if why in (ENDS, DIFFERS)]
+            if answers and len(lacking) == len(answers):
                 self._only_here = bad
+            for peer in lacking:
+                self._on_lacking(peer, bad.last_seq)
             if len(self._bad) > 1:  # Peers may be able to supply the other ranges.
                 self._start_over()
                 self._bad.rotate(-1)

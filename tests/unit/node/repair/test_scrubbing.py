@@ -153,6 +153,63 @@ def test_repaired_record_is_resent_to_the_follower(monkeypatch: pytest.MonkeyPat
     assert cluster.log("C") == cluster.log("A")
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("other", ["is down", "is corrupt"])
+def test_follower_fetches_a_checkpoint_if_no_member_can_supply_the_records(other: str, restarts: bool) -> None:
+    cluster = scrubbing_cluster(scrub_pause_ms=3_600_000)
+    cluster.crash("C")
+    fill(cluster)
+    cluster.client("A").ask("BGSAVE")
+    cluster.run_until(lambda: cluster["A"].checkpoints.seq and cluster["B"].checkpoints.seq)
+    if restarts:
+        cluster.crash("A", "B")
+        cluster.start("A", "B")
+        cluster.elect("A")
+        cluster.run_until(
+            lambda: cluster["A"].checkpoints.has_read_history and cluster["B"].checkpoints.has_read_history
+        )
+    for member in "AB":
+        corrupt(cluster, member, 9)
+        evict_tail(cluster, member)
+    if other == "is down":
+        cluster.crash("B")
+    cluster.start("C")
+    cluster.run(10_000)
+    assert cluster.local("C", "key29") == VALUE.encode()
+    assert cluster.client("C").ask("SET after 1") == b"OK"
+
+
+def test_follower_waits_for_corrupt_records_that_no_checkpoint_covers() -> None:
+    cluster = corrupt_leader_with_lagging_follower()
+    cluster.crash("B")
+    cluster.start("C")
+    cluster.run(10_000)
+    assert "damage in the log that no member can heal now" in events(cluster, "A")
+    assert not cluster["C"].repair.checkpoint_receiver.is_active
+    cluster.start("B")
+    cluster.run(10_000)
+    assert cluster.log("C") == cluster.log("A")
+
+
+@pytest.mark.parametrize("member", ["A", "B"])
+def test_member_fetches_a_checkpoint_that_corrupt_records_keep_it_from_building(member: str) -> None:
+    cluster = scrubbing_cluster(scrub_pause_ms=3_600_000, retain_bytes=0)
+    fill(cluster)
+    corrupt(cluster, member, 9)
+    for _ in range(4):
+        fill(cluster)
+        cluster.client("A").ask("BGSAVE")
+        cluster.run(500)
+    assert cluster["C"].raft.index.base_seq > 9
+    cluster.run(15_000)
+    assert cluster[member].checkpoints.newest == cluster["C"].checkpoints.newest
+    assert cluster.client(member).ask("SET after 1") == b"OK"
+    cluster.client(member).ask("BGSAVE")
+    cluster.run(1000)
+    assert cluster[member].checkpoints.newest == cluster["C"].checkpoints.newest
+    assert not cluster.hosts[member].corrupt_seqs
+
+
 def test_single_node_reports_unrepairable_corruption() -> None:
     cluster = led_by("A", ids="A", scrub_pause_ms=PAUSE_MS)
     fill(cluster)
