@@ -140,6 +140,7 @@ class Conversation:
         may_notify: bool = False,
         victims: tuple[bytes, ...] = (),
         on_seq: Callable[[int], None] = lambda seq: None,
+        on_command: Callable[[list[bytes]], None] = lambda command: None,
     ) -> None:
         self.asked: deque[PendingRequest] = deque()
         """The requests without a reply so far. Silent ones never get one."""
@@ -147,8 +148,6 @@ class Conversation:
         """The number of requests sent."""
         self.is_over = False
         """Whether the node reads no more requests, as after QUIT or a protocol error."""
-        self.archived_seq = 0
-        """The highest seq that the fuzzer has reported as archived."""
         self._random = random
         self._prefix = prefix
         self._may_flush = may_flush
@@ -157,6 +156,7 @@ class Conversation:
         self._may_follow = may_follow
         self._may_notify = may_notify
         self._on_seq = on_seq
+        self._on_command = on_command
         self._parser = Requests(request_bytes_max)
         self._reader = hiredis.Reader()
         self.keyspace = KeySpace(limits)
@@ -259,9 +259,7 @@ class Conversation:
         reply, runs = self._multi.take(command)
         self._follows_members |= any([word[:10].upper() for word in run] == [b"CLIENT", b"MEMBERS"] for run in runs)
         for run in runs:
-            match [word[:20].upper() for word in run[:4]]:
-                case [b"BACKUP", b"ARCHIVED", seq, b"0" | b"1"] if seq.isdigit():
-                    self.archived_seq = max(self.archived_seq, int(seq))
+            self._on_command(run)
         match [word[:10].upper() for word in command] if runs == [command] else []:
             case [b"CLIENT", b"REPLY", (b"ON" | b"OFF" | b"SKIP") as mode]:
                 is_silent = mode != b"ON"

@@ -87,6 +87,7 @@ class Checks:
         self.committed: dict[int, int] = {0: 0}
         self.committed_seq = 0
         self.archived_by_fuzzers = 0  # the highest seq that a fuzzer has reported as archived
+        self.unblocked_by_fuzzers: set[tuple[str, int]] = set()  # (host, client id)
         self._leaders: dict[int, str] = {}
         self._rivals: tuple[str, ...] = ()
         self._rivals_since_ms = 0.0

@@ -73,9 +73,17 @@ class Fuzzer:
             may_notify=options.notifies,
             victims=tuple(b"fuzzer%d" % number for number in range(options.fuzzers)) if options.kills else (),
             on_seq=lambda seq: self.checks.on_seq(seq, self),
+            on_command=lambda command: self._note_effect_on_others(host, command),
         )
         connection = self._connection = ClientConnection(self, host)
         self._step(connection)
+
+    def _note_effect_on_others(self, host: Host, command: list[bytes]) -> None:
+        match [word[:20].upper() for word in command[:4]]:
+            case [b"BACKUP", b"ARCHIVED", seq, b"0" | b"1"] if seq.isdigit():
+                self.checks.archived_by_fuzzers = max(self.checks.archived_by_fuzzers, int(seq))
+            case [b"CLIENT", b"UNBLOCK", client_id, *_] if client_id.isdigit():
+                self.checks.unblocked_by_fuzzers.add((host.id, int(client_id)))
 
     def set_remaining(self, sends: int) -> None:
         """Limit the fuzzer to `sends` more writes after the faults have stopped."""
@@ -113,7 +121,6 @@ class Fuzzer:
         end = self.random.randrange(len(data)) + 1 if self.random.random() < 0.2 else len(data)
         data, self._unsent = data[:end], data[end:]
         self._conversation.sent(data)
-        self.checks.archived_by_fuzzers = max(self.checks.archived_by_fuzzers, self._conversation.archived_seq)
         connection.write(data)
         after_timeout(connection, self._answer_ms(), self._check_answered, connection, self._conversation.count)
 

@@ -313,10 +313,10 @@ class Worker:
         for reply in connection.replies(data):
             if not self.pending:
                 raise Violation(f"an unsolicited reply: {self.id}: {reply!r}")
-            self._on_reply(self.pending.pop(0), reply)
+            self._on_reply(connection, self.pending.pop(0), reply)
             self._expect_reply()
 
-    def _on_reply(self, call: Call, reply: Any) -> None:
+    def _on_reply(self, connection: ClientConnection, call: Call, reply: Any) -> None:
         call.answered_seq = self.checks.committed_seq
         name = reply[-1] if call.library_version and isinstance(reply, list) else reply
         if call.library_version and isinstance(name, bytes):
@@ -330,7 +330,8 @@ class Worker:
         if reply is None and call.timeout_ms is not None:
             self.world.count("waits that timed out")
             waited_ms = (self.world.now_ms - call.sent_ms) * (1 + self.world.options.clock_drift)
-            if waited_ms < (call.timeout_ms or inf):
+            was_unblocked = (connection.host.id, connection.ids[1]) in self.checks.unblocked_by_fuzzers
+            if waited_ms < (call.timeout_ms or inf) and not was_unblocked:
                 raise Violation(f"S22 a null reply after only {waited_ms:.1f} ms: {call}")
         if call.command[0].startswith(b"XREAD") and isinstance(reply, list):
             for key, rows in reply:
