@@ -71,5 +71,4 @@ class ExpiryClient(Client):
 
     def _is_time_known(self) -> bool:
         """If one clock is behind and a member is down, no quorum can confirm how long the cluster was stopped."""
-        is_behind = any(host.wall_offset_ms < 0 for host in self.hosts)
-        return not is_behind or all(host.life == 1 for host in self.hosts)
+        return not self.world.was_a_clock_behind or all(host.life == 1 for host in self.hosts)

@@ -150,6 +150,7 @@ class Faults:
         if self._skewed:
             host = random.choice(self._skewed)
             host.wall_offset_ms += random.choice((-3_600_000.0, 1000.0, -1000.0, 86_400_000.0))
+            self.world.was_a_clock_behind |= host.wall_offset_ms < 0
 
     def _all_clocks(self, random: Random) -> None:
         self.world.were_clocks_ahead = True

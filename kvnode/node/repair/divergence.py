@@ -206,10 +206,10 @@ class DivergenceDetector:
         raft, leader, member = self.raft, self.raft.leading, difference.member
         if leader is None or difference.is_ordered or member not in difference.answers:
             return
-        right, holders = self._majority(difference)
+        holders = self._majority(difference)
         names = ", ".join(holders)
         reason = f"the log has diverged from the quorum ({names}) at seq {difference.equal_seq + 1}"[:REASON_CHARS_MAX]
-        if right is None:
+        if not holders:
             if is_late or len(difference.answers) == len(raft.peers):
                 told = [peer for peer, answer in difference.answers.items() if raft.counts(peer, answer.voting)]
                 silent = ", ".join(peer for peer in raft.peers if peer not in told) or "none"
@@ -233,25 +233,28 @@ class DivergenceDetector:
         else:
             self._note(difference, f"{member} and leader {raft.id} have both diverged from the quorum ({names})")
 
-    def _majority(self, difference: Difference) -> tuple[int | None, list[str]]:
-        """Return the checksum on which a quorum of voters agrees and the ids of those voters, or (None, [])."""
-        for seq in (difference.diverged_seq, difference.seq):
-            holders: dict[int, list[str]] = {}
-            mine = self._checksum_at(seq)
-            if mine is not None and self.raft.counts(self.raft.id, self.raft.may_vote):
-                holders[mine] = [self.raft.id]
-            for peer, answer in difference.answers.items():
-                checksum = difference.answer_at(peer, seq)
-                if checksum is None and difference.matches_at_later_seq(
-                    peer, seq, self._checksum_at(difference.end_seq)
-                ):
-                    checksum = mine
-                if checksum is not None and self.raft.counts(peer, answer.voting):
-                    holders.setdefault(checksum, []).append(peer)
-            for checksum, members in holders.items():
-                if len(members) >= self.raft.quorum:
-                    return checksum, sorted(members)
-        return None, []
+    def _majority(self, difference: Difference) -> list[str]:
+        """Return the ids of a quorum of voters that agree on one log, or an empty list.
+
+        A quorum that has the member's record at the mismatch comes first. The member may have compacted its earlier
+        records, and the logs then seem to diverge at a seq where they are still equal."""
+        at_mismatch = self._majority_at(difference, difference.seq)
+        if difference.member in at_mismatch:
+            return at_mismatch
+        return self._majority_at(difference, difference.diverged_seq) or at_mismatch
+
+    def _majority_at(self, difference: Difference, seq: int) -> list[str]:
+        holders: dict[int, list[str]] = {}
+        mine = self._checksum_at(seq)
+        if mine is not None and self.raft.counts(self.raft.id, self.raft.may_vote):
+            holders[mine] = [self.raft.id]
+        for peer, answer in difference.answers.items():
+            checksum = difference.answer_at(peer, seq)
+            if checksum is None and difference.matches_at_later_seq(peer, seq, self._checksum_at(difference.end_seq)):
+                checksum = mine
+            if checksum is not None and self.raft.counts(peer, answer.voting):
+                holders.setdefault(checksum, []).append(peer)
+        return next((sorted(members) for members in holders.values() if len(members) >= self.raft.quorum), [])
 
     def _order(self, difference: Difference, reason: str) -> None:
         index, after_seq, seq = self.raft.index, difference.equal_seq, difference.seq

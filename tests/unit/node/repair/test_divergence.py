@@ -873,4 +873,18 @@ def test_compacted_record_counts_toward_the_quorum_but_a_missing_one_does_not(
     difference.answers = {"B": answer}
     difference.diverged_seq = difference.seqs[0]
     assert difference.diverged_seq == 20
-    assert detector._majority(difference)[1] == holders
+    assert detector._majority(difference) == holders
+
+
+def test_leader_resyncs_if_a_quorum_agrees_with_a_member_that_has_compacted_the_common_prefix() -> None:
+    cluster, detector = comparing_with_c()
+    difference, index = detector._differences["C"], cluster["A"].raft.index
+    other = index.checksum_at(difference.seq) ^ 1
+    earlier = difference.seqs[1:]
+    of_b = [index.checksum_at(seq) ^ (seq > 10) if seq else 0 for seq in earlier]
+    of_c = [None if seq else 0 for seq in earlier]
+    for member, checksums in ("B", of_b), ("C", of_c):
+        detector.on_message(member, CompareAnswer(difference.nonce, [other, *checksums, other], True))
+    cluster.run(100)
+    assert errors(cluster.hosts["A"])[-1]["verdict"].startswith("leader A has diverged from the quorum (B, C)")
+    assert has_resynced(cluster, "A")
