@@ -16,7 +16,7 @@ import redis
 
 from kvnode.config.members import PEER_PORT_OFFSET
 from kvnode.local.ports import reserve_port
-from tests.support.cluster.harness import HANG_S, eventually, free_ports, node_environment, program
+from tests.support.cluster.harness import HANG_S, consecutive_ports, eventually, free_ports, node_environment, program
 
 
 @pytest.fixture
@@ -142,7 +142,7 @@ def test_the_commands_that_a_translated_redis_conf_gives_work(cleanup, port):
 
 def test_a_cluster_with_a_shell_leaves_taken_ports_and_prints_commands_for_the_new_ones(cleanup):
     ports = [reserve_port(cleanup, 100) for _ in range(6)]
-    (http,) = free_ports(1)
+    http = consecutive_ports(4)[0]
     members = ",".join(f"{id}=127.0.0.1:{ports[n]}/{ports[n + 3]}" for n, id in enumerate("ABC"))
     code = f"import kvnode.cli; kvnode.config.config.DEFAULT_CLUSTER = {members!r}; kvnode.cli.main()"
     for taken in (ports[0], http):

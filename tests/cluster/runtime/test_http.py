@@ -16,7 +16,15 @@ import pytest
 from kvnode.runtime.http.connection import HEAD_BYTES_MAX, RESP_REFUSAL
 from kvnode.runtime.serve import HTTP_CONNECTIONS_MAX
 from tests.support.cluster.fixtures import started
-from tests.support.cluster.harness import HOST, Cluster, eventually, free_ports, node_environment, program
+from tests.support.cluster.harness import (
+    HOST,
+    Cluster,
+    consecutive_ports,
+    eventually,
+    free_ports,
+    node_environment,
+    program,
+)
 from tests.support.cluster.probes import reason, wait_for_reason
 from tests.support.cluster.web import ask, connect, fetch, url
 from tests.support.cluster.wire import Wire
@@ -297,7 +305,7 @@ def test_http_connections_are_within_the_open_file_limit(make_cluster):
 
 def test_a_local_cluster_skips_a_taken_port_and_prints_its_pages(tmp_path):
     members = "A=127.0.0.1:{}/{},B=127.0.0.1:{}/{}".format(*free_ports(4))
-    (taken,) = free_ports(1)
+    taken, *pages = consecutive_ports(3)
     command = [*program("kvnode"), "cluster", "--data", tmp_path, "--cluster", members, "--http", f":{taken}"]
     pipes = {"stdout": subprocess.DEVNULL, "stderr": subprocess.PIPE}
     with (
@@ -309,6 +317,7 @@ def test_a_local_cluster_skips_a_taken_port_and_prints_its_pages(tmp_path):
             line = next(line for line in run.stderr if "live page" in line)
             nodes = Cluster(tmp_path, "AB")
             nodes.http_ports = {id: int(port) for port, id in re.findall(r"http://127.0.0.1:(\d+)/ \((\w)\)", line)}
+            assert list(nodes.http_ports.values()) == pages
             assert [fetch(nodes, id, "/status").json()["node"] for id in "AB"] == ["A", "B"]
         finally:
             run.terminate()

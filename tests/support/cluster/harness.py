@@ -80,6 +80,15 @@ def free_ports(count: int) -> list[int]:
     return [reserve_port(each) for each in reservations]
 
 
+def consecutive_ports(count: int) -> range:
+    """Like `free_ports`, for a program that also listens on the ports after the one that it is given."""
+    while True:
+        ports = free_ports(count)
+        wanted = range(ports[0], ports[0] + count)
+        if ports == list(wanted):
+            return wanted
+
+
 def node_environment() -> dict[str, str]:
     """Return this process's environment without the variables that would configure a node."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("KVNODE_", "PYTHONPATH"))}
