@@ -204,6 +204,10 @@ def test_the_table_equals_the_cluster_after_kills_of_nodes_and_of_itself(make_cl
         assert differences(sql, client, prefix) == []
         return seq
 
+    def write_past_compaction():
+        writer.write_until(writer.acknowledged + 500)
+        return oldest(cluster) > flushed_seq
+
     with ExitStack() as stack, KVClient(addresses(cluster)) as client, ThreadPoolExecutor() as pool:
         command = (sys.executable, PROGRAM, tmp_path / "copy.db", "u:")
         output = stack.enter_context(errors.open("a"))
@@ -227,9 +231,10 @@ def test_the_table_equals_the_cluster_after_kills_of_nodes_and_of_itself(make_cl
                     mirror = stack.enter_context(running(cluster, *command, stderr=output))
             writing.result()
             cluster.wait_for_leader()
+            if step + 1 == steps:
+                eventually(write_past_compaction, "every node has compacted the flush out of its log")
             wait_until_equal("u:" if step + 1 in (flush_step, steps) else "u:hot:")
             others = sql.execute("SELECT key FROM strings WHERE CAST(key AS TEXT) NOT LIKE 'u:%'").fetchall()
             assert others == [(b"\0",)], errors.read_text()
-    assert oldest(cluster) > flushed_seq, "every node has compacted its log"
     rows = sql.execute("SELECT count(*) FROM strings").fetchone()[0]
     print(f"{writer.acknowledged} writes, {rows} rows, the oldest seq is {oldest(cluster)}")
