@@ -51,7 +51,7 @@ LOG_VIEWS_SINCE_0_2 = split("--from 54; --key t; --key h2; --verb HSET; --verb E
 
 # Only the type of these JSON fields is compared, because they hold prose or a default setting, or differ between runs.
 VARYING_FIELDS = re.compile(
-    r"time_ms|checksum|bytes|^size|^offset|address|^members$|process_id|summary|reason|^text"
+    r"time_ms|checksum|bytes|^size|^offset|address|^members$|process_id|summary|reason|^text|^clock_skew_ms$"
     r"|^kvnode_version$|^cluster_version|^earliest_restorable_ms$|_total_us$|^cluster_identity$|^redeliver_keys$"
 )
 
