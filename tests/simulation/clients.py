@@ -87,7 +87,8 @@ def answer_ms(commands: Iterable[list[bytes]]) -> float:
 def after_timeout(connection: ClientConnection, ms: float, check: Callable[..., None], *arguments: object) -> None:
     """Call `check` after `ms`, plus the time by which the connection's node extends its deadlines while it works.
 
-    The time starts again after a CLIENT PAUSE. Nothing times out in the cooldown that follows a long turn."""
+    The time starts again after a CLIENT PAUSE. Nothing times out in the cooldown that follows a long turn, and the
+    commands behind a HELLO or an AUTH begin only after it."""
     host = connection.host
     node = host.node
 
@@ -99,7 +100,7 @@ def after_timeout(connection: ClientConnection, ms: float, check: Callable[..., 
     before_ms, began_ms = extended_ms(), host.world.now_ms
 
     def on_time() -> None:
-        more_ms = extended_ms() - before_ms
+        more_ms = extended_ms() - before_ms + max(0.0, connection.delayed_ms - began_ms)
         if host.client_pause_ms >= began_ms:
             after_timeout(connection, max(ms, ANSWER_MS_MAX), check, *arguments)
         elif more_ms > 0:
@@ -109,9 +110,7 @@ def after_timeout(connection: ClientConnection, ms: float, check: Callable[..., 
         else:
             check(*arguments)
 
-    # The commands behind a HELLO or an AUTH begin only after it, and it waits for the cooldown.
-    is_delayed = node is not None and node.long_turns.is_cooling_down
-    host.world.after(ms + is_delayed * host.world.options.election_ms, on_time)
+    host.world.after(ms, on_time)
 
 
 def pick_node(hosts: Sequence[Host], random: Random) -> Host | None:

@@ -358,6 +358,12 @@ class Host(Machine):
             self._timer_ms = None
             self._post_turn()
 
+    def _note_delayed_input(self) -> None:
+        if self.node is not None and self.node.long_turns.is_cooling_down:
+            for session in self.node.sessions.clients.values():
+                if session.clearance.is_held and session.id in self.clients:
+                    self.clients[session.id].delayed_ms = self.world.now_ms
+
     def _turn(self, life: int) -> None:
         if self.life != life or self.machine is None:
             return
@@ -367,6 +373,7 @@ class Host(Machine):
         events, self.events = self.events, []
         self.world.events += len(events) + 1
         self.before_turn(self, events)
+        self._note_delayed_input()
         try:
             outputs = self.machine.turn(self.now_ms, self.wall_ms, events)
         except Removed:

@@ -67,6 +67,8 @@ class Connection:
         self.is_broken = False
         self.was_held = False
         """Whether the node delayed reading from it, so that request timeouts start later than the client expects."""
+        self.delayed_ms = 0.0
+        """The last time at which its commands waited behind a HELLO or an AUTH that a cooldown kept from running."""
         self.streams = (Stream(), Stream())
         self.writes = [0, 0]
         self.since_ms = network.world.now_ms
