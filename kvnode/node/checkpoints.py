@@ -7,8 +7,9 @@
 3. The member then applies retention (log/retention.py).
 
 Each member also verifies its checkpoints periodically and rebuilds corrupt ones. If the newest cannot be rebuilt, it is
-fetched from a peer, and so is a new one that corrupt records keep this member from building. A member that is low on
-disk space deletes retained log and requests a checkpoint early (log/space.py).
+fetched from a peer. If corrupt records stop a build, the scrubber repairs them at once. If the next build fails too,
+the member fetches that checkpoint. A member that is low on disk space deletes retained log and requests a checkpoint
+early (log/space.py).
 
 Safety: retention runs only right after a job (job.py), with the checkpoints that the job has verified.
 
@@ -35,7 +36,7 @@ from kvnode.node.context import NodeContext
 from kvnode.node.disk_ops import CompactLog, MakeCheckpoint, ReadFirstRestorePoint, ReadHistory
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.checkpoints import Behind, CheckpointMade, CheckpointWanted
-from kvnode.node.repair.record_server import RecordServer
+from kvnode.node.repair.repair import Repair
 from kvnode.store.effects import Entry
 
 FOLD_AGAIN_MS: Final = 10_000.0
@@ -48,7 +49,7 @@ class Checkpoints:
     `newest` is the latest local checkpoint, and `folded_wall_ms` is when it was made. `is_folding` is set while a job
     is building or verifying a checkpoint. `is_corrupt` is set while `newest` is corrupt and cannot be rebuilt."""
 
-    def __init__(self, node: NodeContext, peers: Peers, records: RecordServer, recovered: Recovered) -> None:
+    def __init__(self, node: NodeContext, peers: Peers, repair: Repair, recovered: Recovered) -> None:
         self.newest = newest = recovered.checkpoint
         self.is_folding = False
         self.is_package_replaced = self.is_corrupt = False
@@ -57,7 +58,7 @@ class Checkpoints:
         self._config = node.config
         self._turn = node.turn
         self._peers = peers
-        self._records = records
+        self._records, self._scrubber = repair.record_server, repair.scrubber
         self._raft = node.raft
         self._applier = node.applier
         self._disk = node.disk
@@ -265,13 +266,15 @@ class Checkpoints:
             self._peers.send(peer, CheckpointMade(made.end.seq, made.end.checksum, made.digest))
         self._compare(self._made)
 
-    def on_not_made(self, seq: int, reason: str, cause: str, size: int) -> None:
+    def on_not_made(self, seq: int, reason: str, cause: str, size: int, unreadable_after_seq: int | None) -> None:
         """Handle a failed job. `cause` is defined in job.py. `size` is set if the checkpoint did not fit on disk."""
         now_ms = self._turn.now_ms
         self.is_folding = False
         fields: dict[str, object] = {"seq": seq, "reason": reason}
         if cause != job.UNSEALED:  # That job only came too early.
             self._turn.incidents.checkpoints_failed += 1
+        if unreadable_after_seq is not None:
+            self._scrubber.suspect(unreadable_after_seq)
         if cause == job.CORRUPT and seq == self.seq:
             self._turn.incidents.found["checkpoint"] += 1
             self.is_corrupt = True
@@ -291,7 +294,7 @@ class Checkpoints:
         elif cause != job.UNSEALED:
             if cause == job.CORRUPT:
                 self._check_due_ms = now_ms  # The previous checkpoint may be the corrupt input.
-                # The peers may compact the corrupt records before the scrubber finds them. This log would grow forever.
+                # The peers may have compacted the corrupt records. This log would then grow forever.
                 if self._failed_seq and any(made.seq > self.seq for made in self._made.values()):
                     self._records.checkpoint_receiver.begin(seq, "the log of this node is corrupt")
             self._failed_seq, self._attempted_seq = seq, 0

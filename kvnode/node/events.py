@@ -73,7 +73,7 @@ FEED_READ: Final[Kind[int, object]] = Kind()  # token, the result with which fee
 # Checkpoints and log compaction
 SEALED: Final[Kind[()]] = Kind()
 CHECKPOINT_MADE: Final[Kind[Checkpoint, list[int], list[str], list[str]]] = Kind()  # verified seqs, repaired, lost
-CHECKPOINT_FAILED: Final[Kind[int, str, str, int]] = Kind()  # seq, reason, cause, size
+CHECKPOINT_FAILED: Final[Kind[int, str, str, int, int | None]] = Kind()  # the arguments of job.failure
 COMPACTED: Final[Kind[RecordEnd, list[RestorePoint]]] = Kind()  # the log's new base
 FIRST_RESTORE_POINT_READ: Final[Kind[list[RestorePoint]]] = Kind()
 HISTORY_READ: Final[Kind[Run | bool, RecordEnd, str]] = Kind()  # what was found, the log's base, error

@@ -126,7 +126,7 @@ class Node:
         self.cluster = cluster = Cluster(node, sessions, reads, peers, recovered)
         self.storage = Storage(node, peers, cluster.time)
         self.repair = repair = Repair(node, peers, self._resync, self._skip_corrupt_records)
-        self.checkpoints = Checkpoints(node, peers, repair.record_server, recovered)
+        self.checkpoints = Checkpoints(node, peers, repair, recovered)
         self.status = status = NodeStatus(
             node,
             sessions,

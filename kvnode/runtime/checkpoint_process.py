@@ -117,7 +117,7 @@ class CheckpointProcess:
                 return failure(op.seq, REPLACED, PACKAGE_REPLACED)
             return failure(op.seq, f"the checkpoint process failed: {error}")
         if "failed" in answer:
-            return failure(op.seq, answer["failed"], answer["cause"], answer["size"])
+            return failure(op.seq, answer["failed"], answer["cause"], answer["size"], answer["after_seq"])
         cluster_id, end, time_ms, entries, size, digest = answer["made"]
         path = checkpoint_path(self._directory, op.seq)
         made = Checkpoint(path, cluster_id, RecordEnd(*end), time_ms, entries, size, bytes.fromhex(digest))
@@ -231,8 +231,8 @@ def build_checkpoint(node_fd: int, directory: Path, seq: int, due_bytes: int) ->
     threading.Thread(target=_exit_with_node, args=(node_fd,), daemon=True).start()
     kind, arguments = run_job(REAL, directory, seq, make_throttle(directory, due_bytes))
     if kind is ev.CHECKPOINT_FAILED:
-        _, reason, cause, size = arguments
-        return json.dumps({"failed": reason, "cause": cause, "size": size})
+        _, reason, cause, size, after_seq = arguments
+        return json.dumps({"failed": reason, "cause": cause, "size": size, "after_seq": after_seq})
     made, verified, repaired, lost = arguments
     end = (made.end.seq, made.end.term, made.end.checksum)
     fields = made.cluster_id, end, made.time_ms, made.entries, made.size, made.digest.hex()

@@ -55,7 +55,19 @@ StoredRun = dict[int, Extent]
 
 
 class FoldError(LogError):
-    """The checkpoint cannot be built now, because one of its inputs is unreadable."""
+    """The checkpoint cannot be built now, because one of its inputs is unreadable.
+
+    If that input is the log, `unreadable_after_seq` is the end of the last record that was read."""
+
+    def __init__(self, message: str, unreadable_after_seq: int | None) -> None:
+        super().__init__(message)
+        self.unreadable_after_seq = unreadable_after_seq
+
+
+class _UnreadableLogError(Exception):
+    def __init__(self, reason: str, after_seq: int) -> None:
+        super().__init__(reason)
+        self.after_seq = after_seq
 
 
 def read_from_disk(files: Files, path: Path, rest: Rest) -> Checkpoint:
@@ -80,12 +92,16 @@ def measure_checkpoint(files: Files, directory: Path, to_seq: int, rest: Rest) -
 def _from_newest_intact(files: Files, directory: Path, to_seq: int, rest: Rest, *, is_dry_run: bool) -> Checkpoint:
     make_directories(files, directory / DIRECTORY)
     reason = ""
+    after_seq: int | None = None
     for seq in [*reversed([seq for seq in checkpoint_seqs(files, directory) if seq < to_seq]), 0]:
         try:
             return _Fold(files, directory, to_seq, rest).run(seq, is_dry_run=is_dry_run)
         except BadRecord as bad:  # An older checkpoint may still work.
             reason = reason or str(bad)
-    raise FoldError(f"The checkpoint at seq {to_seq} cannot be built: {reason}.")
+        except _UnreadableLogError as error:
+            reason = reason or str(error)
+            after_seq = error.after_seq if after_seq is None else after_seq
+    raise FoldError(f"The checkpoint at seq {to_seq} cannot be built: {reason}.", after_seq)
 
 
 class _Fold:
@@ -98,7 +114,9 @@ class _Fold:
         self._rest = rest
 
     def run(self, from_seq: int, *, is_dry_run: bool) -> Checkpoint:
-        """Fold from the checkpoint at `from_seq`, or from an empty state if it is 0. Raises BadRecord."""
+        """Fold from the checkpoint at `from_seq`, or from an empty state if it is 0.
+
+        Raises BadRecord or _UnreadableLogError."""
         files, path = self._files, checkpoint_path(self._directory, self._to_seq)
         folding = Folding(files, path, self._rest)
         try:
@@ -121,10 +139,10 @@ class _Fold:
     def _read_log(self, log: Listing, from_seq: int, folding: Folding) -> tuple[RecordEnd, int]:
         """Add the records after `from_seq` to `folding`. Return the end and the timestamp of the last one."""
         reader = Reader(log, from_seq + 1, self._to_seq, files=self._files, streams=True)
-        time_ms = 0
+        time_ms, read_seq = 0, from_seq
         for item in reader.read(lambda _: self._rest()):
             if not isinstance(item, Found):
-                raise BadRecord(f"{item}")
+                raise _UnreadableLogError(f"{item}", read_seq)
             entries = item.record.entries
             if isinstance(entries, LargeEntries):
                 for batch, size in entries.batches():
@@ -132,7 +150,7 @@ class _Fold:
                     self._rest()
             else:
                 folding.add(entries, item.record.size)
-            time_ms = item.record.time_ms
+            time_ms, read_seq = item.record.time_ms, item.record.last_seq
         if reader.end.seq != self._to_seq or log.segments[0].first_seq > from_seq + 1:
             raise BadRecord(f"the log is missing entries between seq {from_seq + 1} and {self._to_seq}")
         return reader.end, time_ms

@@ -46,13 +46,17 @@ def run_job(files: Files, directory: Path, seq: int, rest: Rest = lambda: None) 
         made = _verify_or_make(files, directory, seq, rest, repaired)
     except DoesNotFitError as error:
         return failure(seq, str(error), NO_SPACE, error.size)
+    except FoldError as error:
+        return failure(seq, str(error), CORRUPT, unreadable_after_seq=error.unreadable_after_seq)
     except (LogError, OSError) as error:
-        return failure(seq, str(error), CORRUPT if isinstance(error, FoldError) else OTHER)
+        return failure(seq, str(error))
     return ev.CHECKPOINT_MADE(made, [*verified, seq], repaired, lost)
 
 
-def failure(seq: int, reason: str, cause: str = OTHER, size: int = 0) -> ev.Event:
-    return ev.CHECKPOINT_FAILED(seq, reason, cause, size)
+def failure(
+    seq: int, reason: str, cause: str = OTHER, size: int = 0, unreadable_after_seq: int | None = None
+) -> ev.Event:
+    return ev.CHECKPOINT_FAILED(seq, reason, cause, size, unreadable_after_seq)
 
 
 def _scrub(files: Files, directory: Path, seq: int, rest: Rest, repaired: list[str], lost: list[str]) -> bool:

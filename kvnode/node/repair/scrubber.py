@@ -3,9 +3,9 @@
     scrub -> corrupt range -> transfer leadership -> get records from memory or a peer -> validate -> write -> recheck
 
 A scrub pass rereads every record at a limited rate and compares it with the checksums held in memory. A range that
-fails to be read for a peer is checked immediately. Corrupt records are rewritten from the in-memory tail of the log if
-they are still there, and otherwise from a peer's copy. The replacement must match the checksums in memory, so it is
-identical to the lost data.
+fails to be read for a peer or a checkpoint is checked immediately. Corrupt records are rewritten from the in-memory
+tail of the log if they are still there, and otherwise from a peer's copy. The replacement must match the checksums in
+memory, so it is identical to the lost data.
 
 The node's applied state is unaffected, so it remains a voter. A leader transfers leadership, however, because its disk
 is suspect. If the corrupt records are uncommitted and no peer has them, the node refuses to lead at all. It could not

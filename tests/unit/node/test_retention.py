@@ -255,7 +255,7 @@ def test_checkpoint_that_did_not_fit_is_retried_as_soon_as_history_is_deleted():
     host.post(ev.SPACE_MEASURED, replace(UNLIMITED, free=0, margin=1, history=1))
     cluster.run(300)
     assert seqs(host) == kept
-    host.post(ev.CHECKPOINT_FAILED, kept[-1] + 1, "a quota is exceeded", NO_SPACE, 0)
+    host.post(ev.CHECKPOINT_FAILED, kept[-1] + 1, "a quota is exceeded", NO_SPACE, 0, None)
     add_checkpoints(cluster, 2)
     assert seqs(host)[0] >= kept[-1]
     assert seqs(host)[-1] > kept[-1]
@@ -263,7 +263,7 @@ def test_checkpoint_that_did_not_fit_is_retried_as_soon_as_history_is_deleted():
 
 def test_warning_omits_an_unknown_amount_of_space():
     cluster, host = with_checkpoints(1)
-    host.post(ev.CHECKPOINT_FAILED, 99, "a quota is exceeded", NO_SPACE, 10_000)
+    host.post(ev.CHECKPOINT_FAILED, 99, "a quota is exceeded", NO_SPACE, 10_000, None)
     cluster.run(10)
     (fields,) = [fields for _, text, fields in host.log_events if text == "no checkpoint was made"]
     assert "disk_bytes_needed" not in fields
@@ -272,7 +272,7 @@ def test_warning_omits_an_unknown_amount_of_space():
 def test_replaced_package_is_logged_once_and_shown_until_a_job_succeeds():
     cluster, host = with_checkpoints(1)
     for _ in range(2):
-        host.post(ev.CHECKPOINT_FAILED, seqs(host)[-1], "restart the node", PACKAGE_REPLACED, 0)
+        host.post(ev.CHECKPOINT_FAILED, seqs(host)[-1], "restart the node", PACKAGE_REPLACED, 0, None)
     cluster.run(10)
     assert (host.up.status.state(), events(host).count("no checkpoint was made")) == ("no checkpoints", 1)
     add_checkpoints(cluster, 1)

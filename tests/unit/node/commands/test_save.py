@@ -57,7 +57,7 @@ def test_save_reports_a_failed_checkpoint():
     cluster.hosts["A"].reader_is_stopped = True
     client = cluster.client("A").send("SAVE")
     cluster.run_until(lambda: cluster["A"].checkpoints.is_folding)
-    cluster.hosts["A"].post(ev.CHECKPOINT_FAILED, cluster["A"].applier.checkpoint_seq, "full", job.NO_SPACE, 100)
+    cluster.hosts["A"].post(ev.CHECKPOINT_FAILED, cluster["A"].applier.checkpoint_seq, "full", job.NO_SPACE, 100, None)
     cluster.run(100)
     assert client.take() == ["-ERR the checkpoint failed; this node's server log has the reason"]
 

@@ -191,17 +191,41 @@ def test_follower_waits_for_corrupt_records_that_no_checkpoint_covers() -> None:
     assert cluster.log("C") == cluster.log("A")
 
 
+@pytest.mark.parametrize("seqs", [{"B": 9}, {"A": 9}, {"A": 9, "B": 15, "C": 21}], ids=["follower", "leader", "all"])
+def test_corrupt_records_that_stop_a_checkpoint_are_repaired_at_once(seqs: dict[str, int]) -> None:
+    cluster = scrubbing_cluster(scrub_pause_ms=3_600_000)
+    fill(cluster)
+    for member, seq in seqs.items():
+        corrupt(cluster, member, seq)
+        evict_tail(cluster, member)
+    cluster.client("A").ask("BGSAVE")
+    cluster.run(2000)
+    for member in seqs:
+        assert not cluster.hosts[member].corrupt_seqs
+        incidents = cluster[member].status.turn.incidents
+        assert incidents.found["log"] == incidents.repaired["log"] == 1
+    cluster.run(10_000)
+    for member in "ABC":
+        assert cluster[member].checkpoints.seq > 30
+        assert cluster.hosts[member].life == 1, "no member has reopened its log to install a checkpoint"
+
+
 @pytest.mark.parametrize("member", ["A", "B"])
 def test_member_fetches_a_checkpoint_that_corrupt_records_keep_it_from_building(member: str) -> None:
     cluster = scrubbing_cluster(scrub_pause_ms=3_600_000, retain_bytes=0)
     fill(cluster)
     corrupt(cluster, member, 9)
+    evict_tail(cluster, member)
+    cluster.hosts[member].reader_is_stopped = True  # The peers compact the record before this member has checked it.
     for _ in range(4):
         fill(cluster)
         cluster.client("A").ask("BGSAVE")
         cluster.run(500)
     assert cluster["C"].raft.index.base_seq > 9
+    cluster.hosts[member].reader_is_stopped = False
     cluster.run(15_000)
+    assert "damage in the log that no member can heal now" in events(cluster, member)
+    assert events(cluster, member).count("checkpoint fetched") == 1
     assert cluster[member].checkpoints.newest == cluster["C"].checkpoints.newest
     assert cluster.client(member).ask("SET after 1") == b"OK"
     cluster.client(member).ask("BGSAVE")
