@@ -90,6 +90,8 @@ class NodeInfo:
     applied_seq: int = 0
     log_checksum: str = ""
     log_bytes: int | None = None
+    unrepaired_seq: int = 0
+    discarded_commit_seq: int = 0
     earliest_restorable_seq: int = 0
     earliest_restorable_ms: int = 0
     archive_seq: int | None = None
@@ -100,6 +102,7 @@ class NodeInfo:
 
     # Checkpoints
     checkpoint_seq: int | None = None
+    intact_checkpoint_seq: int = 0
     checkpoint_bytes: int = 0
     checkpoint_digest: str = ""
     checkpoint_in_progress: bool = False

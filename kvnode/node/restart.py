@@ -49,6 +49,8 @@ class Restart:
         """Stop, give up voting and truncate the diverged log after `after_seq` (see repair/divergence.py)."""
         self._turn.log_event("error", log_events.RESYNCING, after_seq=after_seq, reason=reason)
         self._turn.incidents.divergences["log"] += 1
+        if after_seq < self._raft.commit_seq:
+            self._turn.incidents.discarded_commit_seq = self._raft.commit_seq
         self._leave(RESYNCS)
         self._turn.outputs.disk.append(TruncateDivergedLog(after_seq, reason))
 

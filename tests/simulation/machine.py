@@ -71,6 +71,7 @@ class Machine:
         """The simulated time between two readings of the stopwatch."""
         self._stopwatch_s = 0.0
         self._last_id = 0
+        self.incidents = Incidents()
         self._reset_process()
 
     def _reset_process(self) -> None:
@@ -141,7 +142,7 @@ class Machine:
             owner["has_joined"] |= len(owner["members"]) == 1  # as in runtime/disk/opening.py
             self.log = DamagedLog.open(self.directory, **owner, files=self.disk)
             identity = replace(self.log.identity, has_joined=owner["has_joined"])
-            self.machine = RepairMode(config, identity, tuple(self.log.gaps), Incidents(), random, now_ms)
+            self.machine = RepairMode(config, identity, tuple(self.log.gaps), self.incidents, random, now_ms)
         else:
             self.log = recovered.log
             if recovered.is_damaged:
@@ -149,7 +150,7 @@ class Machine:
             process = Process(
                 self.access,
                 Timeline(self.id, f"{self.id} {self.life}", now_ms),
-                Incidents(),
+                self.incidents,
                 Baseline(),
                 clock=partial(next, count(0.0, 0.001)),
                 stopwatch=self._read_stopwatch,

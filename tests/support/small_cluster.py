@@ -50,6 +50,7 @@ from kvnode.node.node import Node
 from kvnode.node.peers import wire
 from kvnode.node.peers.links import Removed
 from kvnode.node.sessions.clients import CLIENT_CONNECTED
+from kvnode.node.stats.incidents import Incidents
 from kvnode.node.turn import Outputs
 from kvnode.raft.state import Campaign
 from kvnode.store.types.strings import string_of
@@ -182,6 +183,7 @@ class Host(Machine):
         self.machine = None
         self._clear_disk_faults()
         self._reset_process()
+        self.incidents = Incidents()
 
     def turn(self) -> None:
         """Run one turn of the node with the posted events."""
@@ -202,7 +204,9 @@ class Host(Machine):
         self.log_events += outputs.log_events
         self.perform_outputs(outputs)
         if outputs.restart:
+            incidents = self.incidents  # A real node reopens its log in the same process.
             self.crash()
+            self.incidents = incidents
             self.start()
 
     def stop_itself(self, error: SecondCluster) -> None:

@@ -229,6 +229,9 @@ class NodeStatus:
         yield "clock_skew_ms", self._skew_ms()
         yield "histories_differ", self._divergence_detector.told()
         yield "strays", raft.divergence or ""
+        yield "discarded_commit_seq", self.turn.incidents.discarded_commit_seq
+        yield "unrepaired_seq", self._scrubber.unavailable_seq
+        yield "intact_checkpoint_seq", 0 if self.checkpoints.is_corrupt else self.checkpoints.seq
         yield "state", self.state()
         yield "why_no_leader", self.why_no_leader()
         yield "why_no_writes", self.why_no_writes(data)

@@ -66,6 +66,7 @@ class Scrubber:
         self._is_reading = self._is_in_pass = False
         self._suspects: deque[int] = deque()  # the records after these seqs are checked first
         self._bad: deque[_Bad] = deque()  # corrupt ranges awaiting repair, starting with the current one
+        self._unavailable: _Bad | None = None  # the last corrupt range for which all peers were asked in vain
         self._only_here: _Bad | None = None  # a corrupt range that none of the answering peers has
         self._is_healing = False
         self._healing_parts: list[bytes] = []
@@ -78,6 +79,11 @@ class Scrubber:
     def damaged_entries(self) -> int:
         """The number of entries that are known to be corrupt on disk and have not been repaired yet."""
         return sum(bad.last_seq - bad.after_seq for bad in self._bad)
+
+    @property
+    def unavailable_seq(self) -> int:
+        """If no peer has supplied a corrupt range, the first seq of the newest corrupt range. Otherwise 0."""
+        return max(bad.after_seq for bad in self._bad) + 1 if self._unavailable in self._bad else 0
 
     # Finding corruption
 
@@ -253,6 +259,7 @@ class Scrubber:
         if self._is_outdated(bad):
             self._start_over()
         else:
+            self._unavailable = bad
             told = ", ".join(f"{peer}: {why}" for peer, why in sorted(answers.items())) or "none"
             fields: dict[str, object] = {"from_seq": bad.after_seq + 1, "to_seq": bad.last_seq, "answers": told}
             self._note_repeatedly(log_events.RECORDS_UNAVAILABLE, fields)

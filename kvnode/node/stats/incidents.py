@@ -19,4 +19,5 @@ class Incidents:
         self.found = {"log": 0, "checkpoint": 0, "directory": 0}
         self.repaired = {"log": 0, "checkpoint": 0}
         self.divergences = {"log": 0, "checkpoint": 0}
+        self.discarded_commit_seq = 0  # the commit seq of the last log that lost committed entries in a resync
         self.checkpoints_made = self.checkpoints_failed = self.checkpoints_received = 0

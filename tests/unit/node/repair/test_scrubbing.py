@@ -202,7 +202,7 @@ def test_corrupt_records_that_stop_a_checkpoint_are_repaired_at_once(seqs: dict[
     cluster.run(2000)
     for member in seqs:
         assert not cluster.hosts[member].corrupt_seqs
-        incidents = cluster[member].status.turn.incidents
+        incidents = cluster.hosts[member].incidents
         assert incidents.found["log"] == incidents.repaired["log"] == 1
     cluster.run(10_000)
     for member in "ABC":
