@@ -68,7 +68,7 @@ class Connection:
         self.was_held = False
         """Whether the node delayed reading from it, so that request timeouts start later than the client expects."""
         self.delayed_ms = 0.0
-        """The last time at which its commands waited behind a HELLO or an AUTH that a cooldown kept from running."""
+        """The last time at which its input was held during a cooldown, as behind a HELLO or an AUTH."""
         self.streams = (Stream(), Stream())
         self.writes = [0, 0]
         self.since_ms = network.world.now_ms
