@@ -278,7 +278,10 @@ class Operator:
         }
         informed = {id for id, each in links.items() if not each or each.compatibility.identity}
         for host in members if informed else ():
-            if host.id not in informed and links[host.id].unlisted and informed.isdisjoint(host.dialed_ids):
+            if host.id in informed or not links[host.id].unlisted:
+                continue
+            # A visitor cannot vouch for another node. A removed member may have vouched for it, and stopped since.
+            if all(links[host.id].contacts.is_visitor(id) for id in informed.intersection(host.dialed_ids)):
                 self.world.count("member lists corrected")
                 self.configure(host)
                 host.crash(loses_power=False)
