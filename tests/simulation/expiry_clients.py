@@ -70,5 +70,6 @@ class ExpiryClient(Client):
             raise Violation(f"S19 a key still exists {self._sent_ms - last_ms:.0f} ms after its expiry: {request}")
 
     def _is_time_known(self) -> bool:
-        """If one clock is behind and a member is down, no quorum can confirm how long the cluster was stopped."""
-        return not self.world.was_a_clock_behind or all(host.life == 1 for host in self.hosts)
+        """If one clock is behind and a member is down, no quorum can confirm how long cluster time stood still."""
+        has_stood_still = self.world.was_a_leader_suspended or any(host.life != 1 for host in self.hosts)
+        return not (self.world.was_a_clock_behind and has_stood_still)
