@@ -32,6 +32,7 @@ from kvnode.log.checkpoint import (
 )
 from kvnode.log.errors import LogError
 from kvnode.log.files import Files, make_directories, sync_and_evict
+from kvnode.log.history import start_of_segment
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
 from kvnode.log.trash import delete_some
@@ -153,6 +154,10 @@ class _Fold:
             time_ms, read_seq = item.record.time_ms, item.record.last_seq
         if reader.end.seq != self._to_seq or log.segments[0].first_seq > from_seq + 1:
             raise BadRecord(f"the log is missing entries between seq {from_seq + 1} and {self._to_seq}")
+        # Safety: A segment from another history has valid checksums, so only the log that follows can expose it.
+        start = start_of_segment(self._files, self._directory, log.whose, self._to_seq + 1)
+        if start is not None and start != reader.end:
+            raise BadRecord(f"the log after seq {self._to_seq} does not continue the log before it")
         return reader.end, time_ms
 
 

@@ -19,6 +19,7 @@ from kvnode.store.keyspace import KeySpace
 from tests.support.key_space import plain
 from tests.support.log.memory_disk import MODELS, MemoryDisk, PowerFailure
 from tests.support.log.memory_logs import DIRECTORY, make_log, open_memory, segment_paths
+from tests.support.node.forged_records import forged
 
 
 def history(seed: int, count: int = 60, *, flushes: bool = True) -> list[Record]:
@@ -113,6 +114,20 @@ def test_corrupt_base_checkpoint_is_skipped_if_the_log_is_retained() -> None:
     with pytest.raises(FoldError, match="truncated record"):
         make_checkpoint(disk, DIRECTORY, seqs[2])
     assert checkpoint_seqs(disk, DIRECTORY) == [seqs[1]]
+
+
+def test_checkpoint_is_not_built_from_a_segment_of_another_history() -> None:
+    records = history(2)
+    seq = checkpoint_entry_seqs(records)[0]
+    disk, other = sealed_log(records), sealed_log(forged(records, 1))
+    first = segment_paths(disk)[0]
+    intact = disk.contents()[str(first)]
+    disk.put(first, other.contents()[str(first)])
+    with pytest.raises(FoldError, match=f"the log after seq {seq} does not continue"):
+        make_checkpoint(disk, DIRECTORY, seq)
+    assert checkpoint_seqs(disk, DIRECTORY) == []
+    disk.put(first, intact)
+    assert make_checkpoint(disk, DIRECTORY, seq).end.seq == seq
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EIO])
