@@ -63,6 +63,8 @@ class ExpiryClient(Client):
         # Drift counts only during the key's life if time can be corrected, however long the cluster has run.
         is_corrected = options.first_version >= 2 and not any(host.wall_offset_ms for host in self.hosts)
         tolerance_ms = TOLERANCE_MS + options.clock_drift * (world.now_ms - (self._set_ms[0] if is_corrected else 0))
+        if world.was_a_clock_behind:  # A leader that wakes up may reach only that clock, which confirms no delay.
+            tolerance_ms += world.suspended_ms
         first_ms, last_ms = (set_ms + self._ttl_ms for set_ms in self._set_ms)
         if request.reply is None and world.now_ms < first_ms - tolerance_ms:
             raise Violation(f"S19 a key expired {first_ms - world.now_ms:.0f} ms early: {request}")
@@ -71,5 +73,4 @@ class ExpiryClient(Client):
 
     def _is_time_known(self) -> bool:
         """If one clock is behind and a member is down, no quorum can confirm how long cluster time stood still."""
-        has_stood_still = self.world.was_a_leader_suspended or any(host.life != 1 for host in self.hosts)
-        return not (self.world.was_a_clock_behind and has_stood_still)
+        return not (self.world.was_a_clock_behind and any(host.life != 1 for host in self.hosts))

@@ -130,7 +130,7 @@ class Faults:
         for host in self.hosts:
             if host.node and host.node.raft.leading and host.node.raft.peers and not host.is_paused:
                 host.suspend(duration_ms)
-                self.world.was_a_leader_suspended = True
+                self.world.suspended_ms += duration_ms
                 self._block({(peer, host.id) for peer in host.node.raft.peers}, duration_ms + election_ms)
 
     def _stop(self, random: Random) -> None:

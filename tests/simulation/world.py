@@ -45,7 +45,9 @@ class World:
         self.clocks_ahead_ms = 0.0
         """The present error that all wall clocks share."""
         self.were_clocks_ahead = False
-        self.was_a_clock_behind = self.was_a_leader_suspended = False
+        self.was_a_clock_behind = False
+        self.suspended_ms = 0.0
+        """The total time for which leaders were suspended."""
         self.rolled_back_at: int | None = None
         """The `order` at which disks were rolled back to older copies, if they were."""
         self.trace: deque[str] = deque(maxlen=TRACE_LINES_MAX)
