@@ -77,7 +77,7 @@ class SplitGuard:
         self._checked_ms = turn.now_ms
         self._notice: Notice | None = None  # why this node is retiring
         self._stop_ms = inf
-        self._has_redialed = False
+        self._redialed_ms: float | None = None
         self._listen_ms = LISTEN_MS if config.cluster_name or self._has_newer_settings() else 0.0
         if config.is_single and not self._raft.may_vote:
             self._listen_ms = self._listen_ms or LOOPBACK_LISTEN_MS
@@ -146,7 +146,7 @@ class SplitGuard:
         That takes enough outdated voters, and an election among them. Otherwise this log is only corrupt and behind.
 
         A voter may have committed the change since its handshake. So the node first dials the suspects again, and
-        decides when the leader repeats its order."""
+        decides when the leader repeats its order after they have had the time to answer."""
         raft, index, newer = self._raft, self._raft.index, self._peers_with_newer_members()
         suspects = {*raft.membership.voters} - {*newer, raft.leader}
         if not newer or len(suspects) < raft.quorum:
@@ -154,11 +154,12 @@ class SplitGuard:
         has_election = after_seq < index.base_seq or index.term_at(after_seq) < index.last_term
         if not (after_seq < raft.commit_seq and has_election):
             return True
-        if self._has_redialed:
+        if self._redialed_ms is None:
+            self._redialed_ms = self._turn.now_ms
+            for link in [link for link in self._links.dialed.values() if link.peer in suspects]:
+                self._links.close(link, "a new handshake is needed", "debug")
+        elif self._turn.now_ms - self._redialed_ms >= LISTEN_MS:
             raise self._outdated(newer[0])
-        self._has_redialed = True
-        for link in [link for link in self._links.dialed.values() if link.peer in suspects]:
-            self._links.close(link, "a new handshake is needed", "debug")
         return False
 
     def _is_sole_voter(self) -> bool:

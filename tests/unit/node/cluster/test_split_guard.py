@@ -11,6 +11,7 @@ from kvnode.config.members import generate_name
 from kvnode.log.errors import DamageError
 from kvnode.log.identity import Identity
 from kvnode.node.cluster.split_guard import LISTEN_MS
+from kvnode.node.protocol.repair import Resync
 from tests.support.log.memory_disk import MemoryDisk
 from tests.support.node.forged_records import forged
 from tests.support.node.members import begin, between, handshake, restart, voters
@@ -308,7 +309,8 @@ def test_corrupt_member_that_has_missed_a_change_repairs_itself(has_election):
     assert cluster.hosts["C"].raws == cluster.hosts["A"].raws
 
 
-def test_corrupt_member_repairs_itself_although_its_handshakes_predate_a_change():
+@pytest.mark.parametrize("is_order_repeated", [False, True])
+def test_corrupt_member_repairs_itself_although_its_handshakes_predate_a_change(is_order_repeated, monkeypatch):
     cluster = led_by("A")
     for value in ("v1", "v2", "v3"):
         cluster.client("A").wait_for(f"SET k {value}")
@@ -323,6 +325,15 @@ def test_corrupt_member_repairs_itself_although_its_handshakes_predate_a_change(
     cluster.run(200)  # A tells C of the members before the promotion.
     cluster.start_joiner("D")
     cluster.run_until(lambda: "D" in cluster["A"].raft.memberships[0].voters)
+    if is_order_repeated:
+        send = cluster["B"].peers.send
+
+        def send_orders_twice(peer, message):
+            if isinstance(message, Resync):
+                send(peer, message)
+            return send(peer, message)
+
+        monkeypatch.setattr(cluster["B"].peers, "send", send_orders_twice)
     cluster.heal()
     cluster.run_until(lambda: cluster.hosts["C"].why_stopped or cluster.hosts["C"].raws == cluster.hosts["B"].raws)
     assert not cluster.hosts["C"].why_stopped
