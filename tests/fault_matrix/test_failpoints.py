@@ -116,9 +116,13 @@ def test_p07_killed_while_truncating_uncommitted_records(make_cluster: MakeFault
         others = [id for id in cluster.ids if id != old]
         with traffic.probe(old) as probe:
             traffic.fleet.pause()  # The leader would not start a record while another is in flight.
-            cluster.kill(*others)
+            for id in others:  # If they were killed first, the leader could step down before the writes arrive.
+                cluster.inject_faults(id, "pwrite .log$ crash=before")
             for number in range(10):
                 probe.send("SET", b"p07.alone", b"%d" % number)
+            for id in others:
+                assert cluster.wait_for_exit(id) == KILLED
+                cluster.clear_faults(id)
             eventually(lambda: cluster.info(old)["role"] != "leader", "it notices that it is alone")
             cluster.kill(old)
             traffic.fleet.resume()
