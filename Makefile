@@ -196,8 +196,8 @@ test-fault-matrix: $(BUILT) $(READY)  ## every row of the fault matrix, in its f
 	$(PYTEST) --full $(CLUSTERS) -m "not (timing or alone)" tests/fault_matrix tests/faults/test_io_errors.py
 	$(PYTEST) --full -m "timing or alone" tests/fault_matrix tests/faults/test_io_errors.py
 
-# Guests often wait for one command, so two files run at a time. MACHINES="-m slow" runs the tests that this omits.
-MACHINES ?= -n 2 --dist loadfile -m "not slow"
+# One file's guests keep two cores busy, so the files run in turn. MACHINES="-m slow" runs the tests that this omits.
+MACHINES ?= -m "not slow"
 test-machines: $(READY)  ## the manual, power failures and Docker on emulated machines; needs root and QEMU
 	$(PYTEST) --suite machines $(MACHINES) tests/machines
 

@@ -7,6 +7,7 @@ import pytest
 
 from tests.machines.docker import IMAGE, SIZE, disk_with_image
 from tests.machines.guest import HANG_S, running_guests
+from tests.machines.walkthrough import STATUS
 from tests.support.cluster.deployments import manual_commands
 from tests.support.cluster.harness import eventually
 
@@ -18,7 +19,7 @@ services:
     image: redis:7
     command: redis-server --appendonly yes --requirepass ${PASSWORD} --maxmemory 256mb --maxmemory-policy allkeys-lru
     volumes: [data:/data]
-    healthcheck: {test: [CMD, redis-cli, -a, "${PASSWORD}", ping]}
+    healthcheck: {test: [CMD, redis-cli, -a, "${PASSWORD}", ping], timeout: 60s}
   flags:
     image: redis:7
     command: --requirepass ${PASSWORD} --save 60 1
@@ -28,6 +29,7 @@ services:
     image: redis:7
     command: redis-server /usr/local/etc/redis/redis.conf
     volumes: [./redis.conf:/usr/local/etc/redis/redis.conf:ro]
+    healthcheck: {timeout: 60s}
   confined:
     image: redis:7
     environment: {REDIS_PASSWORD: "${PASSWORD}"}
@@ -49,7 +51,7 @@ volumes:
   data:
   old: {external: true}
 """
-"""Only some services keep the image's health check, which takes seconds of an emulated CPU."""
+"""A health check takes seconds of an emulated CPU, so only some services have one, and its timeout is longer."""
 FILL_WITH_REDIS = """
 umask 077
 (exec -a redis-server /usr/bin/redis-check-rdb --dir /data --appendonly yes --save '') &
@@ -101,7 +103,7 @@ def redis_files(guest):
     guest.write("/root/shop/compose.yaml", SERVICES.replace("redis:7", IMAGE))
     guest.write("/root/shop/redis.conf", f"bind 0.0.0.0\nport 6380\nrequirepass {PASSWORD}\nappendonly yes\n")
     guest.run(f"cd shop; echo PASSWORD={PASSWORD} > .env; docker compose up --pull never --detach")
-    guest.run(f"docker run --pull never --detach --name bare --network shop_default {IMAGE}")
+    guest.run(f"docker run --pull never --detach --health-timeout 60s --name bare --network shop_default {IMAGE}")
     yield files
     guest.run("docker rm --force bare; cd shop; docker compose kill; docker compose down")
 
@@ -169,20 +171,20 @@ class TestInPlaceOfRedis:
 def test_the_compose_file_works_as_the_manual_says_and_survives_a_killed_leader(guest):
     """The operator is root here, so the containers run as 0:10001, as they do with rootless Docker."""
     # Compose would build the image three more times, because it does not find the layers of `docker build`.
-    built = "".join(f"  node-{id}: {{build: !reset null, image: '{IMAGE}'}}\n" for id in "abc")
+    override = f"{{build: !reset null, image: '{IMAGE}', healthcheck: {{timeout: 60s}}}}"
+    built = "".join(f"  node-{id}: {override}\n" for id in "abc")
     guest.write("/root/kvnode/deploy/compose/compose.override.yaml", f"services:\n{built}")
     script = "\n".join(["cd kvnode", *manual_commands("Docker Compose")])
-    # On an emulated CPU, a TLS handshake can take longer than the tools wait by default.
-    script = script.replace("kvnode status", "kvnode status --wait 300 --timeout 10")
+    script = script.replace("kvnode status", f"{STATUS} --wait 300")
     assert "3 of 3 members up" in guest.run(script.replace("kvclient set", "kvclient --timeout 120 set")).stdout
 
     def operate(script):
         return guest.run(f"cd kvnode/deploy/compose; . kvnode-cluster/operator/env.sh; {script}").stdout
 
-    leader = json.loads(operate("kvnode status --wait 300 --timeout 10 --json"))["leader"].lower()
+    leader = json.loads(operate(f"{STATUS} --wait 300 --json"))["leader"].lower()
     operate(f"docker compose kill node-{leader}")
     assert operate("kvclient --timeout 120 append greeting ' again'").split() == ["11"]
-    operate("docker compose up --pull never --wait; kvnode status --wait 300 --timeout 10")
+    operate(f"docker compose up --pull never --wait; {STATUS} --wait 300")
     assert operate("kvclient --timeout 120 get greeting") == "hello again\n"
     operate("docker compose kill")
 
