@@ -105,7 +105,8 @@ def redis_files(guest):
     guest.run(f"cd shop; echo PASSWORD={PASSWORD} > .env; docker compose up --pull never --detach")
     guest.run(f"docker run --pull never --detach --health-timeout 60s --name bare --network shop_default {IMAGE}")
     yield files
-    guest.run("docker rm --force bare; cd shop; docker compose kill; docker compose down")
+    # This frees the CPU. `docker compose down` can fail to remove the network right after a kill.
+    guest.run("docker rm --force bare; cd shop; docker compose kill")
 
 
 @pytest.mark.usefixtures("redis_files")
