@@ -125,9 +125,11 @@ class Fuzzer:
         after_timeout(connection, self._answer_ms(), self._check_answered, connection, self._conversation.count)
 
     def _answer_ms(self) -> float:
-        """The commands behind a blocking one, or behind AUTH, HELLO, RESET or ACL, get a new deadline when it ends."""
+        """The commands behind a blocking one, or behind AUTH, HELLO, RESET or ACL, get a new deadline when it ends.
+
+        CHANGES has a second timeout for the disk, as in feed_clients.py."""
         waits_ms = ANSWER_MS_MAX * sum(
-            asked.blocks or changes_user(asked.command[0]) or asked.command[0].upper() == b"ACL"
+            asked.blocks or changes_user(asked.command[0]) or asked.command[0].upper() in (b"ACL", b"CHANGES")
             for asked in self._conversation.asked
         )
         return answer_ms(asked.command for asked in self._conversation.asked) + waits_ms
