@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from kvnode.log.checkpoint import checkpoint_path, read_later_frame, read_part
+from kvnode.log.damage import Gap
 from kvnode.log.errors import DiskError, DoesNotFit, NoSpaceError
 from kvnode.log.incoming import find_part, receive, save_piece
 from kvnode.log.mark import RecordEnd
@@ -190,14 +191,24 @@ class FetchRecords:
         return ev.FETCHED(self.link_id, self.token, self.after_seq, data, "" if data else ENDS)
 
 
+def _reject_if_changed(gap: Gap, log: DamagedLog) -> ev.Event | None:
+    """Safety: The writer repeats an operation that ran out of space, but the log has been scanned again by then. Its
+    first gap may be gone, or may be another one."""
+    gaps = tuple(log.gaps)
+    return None if gaps[:1] == (gap,) else ev.GAP_WRITE_REJECTED("the gap has changed", gaps)
+
+
 @dataclass(frozen=True, slots=True)
 class RepairGap:
-    """Write the next records into the first gap of a corrupt log."""
+    """Write the next records into `gap`, the first gap of a corrupt log."""
 
+    gap: Gap
     records: list[Record]
     is_first: bool
 
     def perform(self, log: DamagedLog) -> ev.Event:
+        if rejection := _reject_if_changed(self.gap, log):
+            return rejection
         try:
             is_closed = log.repair(self.records, is_first=self.is_first)
         except DoesNotFit as error:
@@ -207,12 +218,13 @@ class RepairGap:
 
 @dataclass(frozen=True, slots=True)
 class TruncateAtGap:
-    """Truncate the log at its first gap. After that, only a leader can bring this node up to date."""
+    """Truncate the log at `gap`, its first gap. After that, only a leader can bring this node up to date."""
 
+    gap: Gap
     reason: str
 
     def perform(self, log: DamagedLog) -> ev.Event:
-        return ev.TRUNCATED_AT_GAP(str(log.truncate_at_gap(self.reason)))
+        return _reject_if_changed(self.gap, log) or ev.TRUNCATED_AT_GAP(str(log.truncate_at_gap(self.reason)))
 
 
 @dataclass(frozen=True, slots=True)

@@ -209,7 +209,7 @@ class RepairMode:
         self._fetcher.stop()
         self._is_writing = True
         is_first = not records or records[0].first_seq == self._gaps[0].first_seq
-        self.current_turn.outputs.disk.append(RepairGap(records, is_first))
+        self.current_turn.outputs.disk.append(RepairGap(self._gaps[0], records, is_first))
 
     def on_records(self, peer: str, answer: Answer) -> str | None:
         before = self._at.seq
@@ -272,7 +272,7 @@ class RepairMode:
         self._fetcher.stop()
         self._is_writing = True
         self.current_turn.log_event("warning", log_events.CORRUPT_TAIL_TRUNCATED, reason=reason)
-        self.current_turn.outputs.disk.append(TruncateAtGap(reason))
+        self.current_turn.outputs.disk.append(TruncateAtGap(self._gaps[0], reason))
 
     # Disk events
 
@@ -295,7 +295,9 @@ class RepairMode:
         self._gaps = gaps
         if not self._is_full:
             self.current_turn.log_event("info", log_events.REPAIR_RESTARTED, reason=reason)
-        if is_same and self._is_full:
+        if not gaps:  # The gap may have become a corrupt tail, so the log does not count as repaired.
+            self.current_turn.outputs.restart = True
+        elif is_same and self._is_full:
             self._begin_due_ms = self.current_turn.now_ms + FULL_PAUSE_MS
         elif is_same:
             self._begin_gap()

@@ -223,6 +223,13 @@ def test_full_disk_is_logged_once_while_repair_retries() -> None:
     assert logged[-2:] == ["the disk has room again", "healed: the log is whole again"]
 
 
+def test_a_gap_that_is_gone_without_a_write_is_not_reported_as_repaired() -> None:
+    events = [ev.DISK_FULL("There is no room."), ev.GAP_WRITE_REJECTED("the gap has changed", ())]
+    outputs = repair_mode().turn(0.0, 0.0, events)
+    assert outputs.restart
+    assert [event for _, event, _ in outputs.log_events] == ["the disk is full: healing goes on when there is room"]
+
+
 def test_corruption_in_truncated_records_is_not_repaired() -> None:
     """Safety: Another record now has that seq, so the old one must be neither restored nor fetched."""
     cluster = scrubbing_cluster()
