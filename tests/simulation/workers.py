@@ -352,9 +352,8 @@ class Worker:
             return
         node = connection.host.node
         raft, waiter = node.raft, node.services.waiters._waiters.get(connection.ids[1])
-        is_in_flight = (
-            waiter and waiter.attempt and any(map(node.sessions.awaits_outcome, waiter.attempt.pending_replies))
-        )
+        pending_replies = waiter.attempt.pending_replies if waiter and waiter.attempt else ()
+        is_in_flight = any(map(node.sessions.deadlines.awaits_outcome, pending_replies))
         is_settled = (
             raft.leader and raft.index.term_at(raft.commit_seq) == raft.term and raft.commit_seq == raft.index.last_seq
         )
