@@ -444,6 +444,8 @@ class Node:
     def on_peer_message(self, peer: str, message: wire.Message) -> None:
         if self.restart.is_over:
             return  # An earlier event in this turn has stopped the node.
+        if self.raft.quorum == 1:
+            self.cluster.split_guard.check_message(peer, message)
         handler = self._message_handlers.get(type(message))
         if handler is not None:
             handler(peer, message)

@@ -28,9 +28,12 @@ from kvnode.log.directory import OUTDATED
 from kvnode.node.peers.links import Outsider
 from kvnode.node.peers.peers import Peers
 from kvnode.node.peers.succession import Notice
-from kvnode.node.peers.wire import RECORDS
+from kvnode.node.peers.wire import RECORDS, Message
+from kvnode.node.protocol.checkpoints import Behind
+from kvnode.node.protocol.repair import Resync
 from kvnode.node.turn import Turn
 from kvnode.raft.core import Role
+from kvnode.raft.messages import Append
 
 LISTEN_MS: Final = 3000.0
 """A member dials again 0.4 seconds after a failure, and one attempt can take 2 seconds."""
@@ -114,6 +117,20 @@ class SplitGuard:
                 raft.become_follower(raft.term)
         elif was_held and self._is_sole_voter() and not raft.leader:
             raft.become_follower(raft.term)  # It campaigns at once.
+
+    def check_message(self, peer: str, message: Message) -> None:
+        """Raise SecondCluster if this node is the only voter, and a leader has committed entries that it lacks.
+
+        A handshake misses this if the peer has learned of the change since. Another leader alone proves nothing: it may
+        be removing itself, or be a learner whose promotion this node proposed but had not saved before a crash."""
+        raft = self._raft
+        lacks_commits = (
+            isinstance(message, Resync)
+            or (isinstance(message, Behind) and message.seq > raft.commit_seq)
+            or (isinstance(message, Append) and message.commit_seq > raft.index.last_seq)
+        )
+        if lacks_commits and self._is_sole_voter():
+            raise self._outdated(peer)
 
     def _check_retirement(self, *, has_current_members: bool) -> None:
         for notice in self._links.take_notices():

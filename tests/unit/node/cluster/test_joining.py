@@ -201,9 +201,11 @@ def test_leader_forgets_what_a_learner_acknowledged_before_it_was_wiped():
     cluster.run_until(lambda: voters(cluster, "D") == "ABCD")
 
 
-@pytest.mark.parametrize("own_writes", [0, 20])
+@pytest.mark.parametrize(("own_writes", "is_compacted"), [(0, False), (20, False), (1, True)])
 @pytest.mark.parametrize(("own_terms", "their_terms"), [(1, 1), (1, 2), (3, 1)])
-def test_founder_with_an_old_directory_does_not_stay_a_second_leader(own_terms, their_terms, own_writes, monkeypatch):
+def test_founder_with_an_old_directory_does_not_stay_a_second_leader(
+    own_terms, their_terms, own_writes, is_compacted, monkeypatch
+):
     """The others run release 0.4.0, whose handshake does not show that the directory is old."""
     monkeypatch.setattr(split_guard, "LISTEN_MS", 0)
     monkeypatch.setattr(Links, "_own_fields", lambda links, fields=Links._own_fields: fields(links)[:5])
@@ -216,12 +218,19 @@ def test_founder_with_an_old_directory_does_not_stay_a_second_leader(own_terms, 
     for _ in range(their_terms):
         cluster.elect("B")
     assert cluster.client("B").wait_for("SET k v") == b"OK"
+    if is_compacted:
+        assert cluster.client("B").wait_for("SAVE") == b"OK"
+        cluster.run(1000)
+        for id in "BC":
+            cluster[id].raft.compact(cluster[id].checkpoints.seq)
     cluster.hosts["A"].disk = old_copy
     for _ in range(own_terms):
         restart(cluster, "A")
     for _ in range(own_writes):
         cluster.client("A").wait_for("SET k stray")
     cluster.heal()
-    cluster.run_until(lambda: voters(cluster, "A") == "ABC", 10_000)
-    check_admitted(cluster, "A")
-    assert cluster.client("A").ask("GET k") == b"v"
+    cluster.run_until(lambda: cluster.hosts["A"].why_stopped, 10_000)
+    assert "is an old copy" in cluster.hosts["A"].why_stopped
+    with cluster.hosts["A"].open_log():
+        assert sum(b"stray" in entry for entry in cluster.log("A")) == own_writes
+    assert cluster.client("B").wait_for("GET k") == b"v"

@@ -206,6 +206,39 @@ def test_founder_on_an_old_disk_waits_for_the_members_in_its_settings(name):
     assert "is an old copy" in cluster.hosts["A"].why_stopped
 
 
+def test_founder_on_an_old_disk_stops_for_a_leader_whose_handshake_predates_the_growth():
+    cluster, disks = grown("A", "BCDE", "")
+    cluster.elect("C")
+    cluster.partition(between("B", "CDE"))
+    restart(cluster, "B", wiped=True, knows="ABCDE")
+    cluster.hosts["A"].disk = disks["A"]
+    restart(cluster, "A", knows="ABCDE", join=cluster.cluster_id)
+    cluster.reconnect("A-B")
+    cluster.reconnect(between("B", "CDE"))
+    cluster.run_until(lambda: cluster["B"].raft.may_vote)
+    assert not cluster.hosts["A"].why_stopped
+    cluster.elect("B")
+    cluster.run(1000)
+    assert "is an old copy" in cluster.hosts["A"].why_stopped
+
+
+def test_only_voter_follows_a_learner_whose_promotion_it_had_not_saved():
+    cluster = led_by("A", "A")
+    restart(cluster, "A", join=cluster.cluster_id)
+    cluster.run_until(lambda: cluster.leaders)
+    assert cluster.ask_to_add("B") == b"OK"
+    cluster.run(200)
+    cluster.stop_disk("A")
+    cluster.start_joiner("B")
+    cluster.run_until(lambda: voters(cluster, "B") == "AB")
+    cluster.crash("A")
+    cluster.start("A")
+    assert voters(cluster, "A") == "A"
+    cluster.run_until(lambda: cluster.leaders)
+    assert cluster.leaders == ["B"]
+    assert cluster.client("A").wait_for("SET k v") == b"OK"
+
+
 @pytest.mark.parametrize("copied", ["with join", "with a learner", "after a removal"])
 def test_later_copy_waits_without_join_and_although_an_empty_member_answers(copied):
     cluster = led_by("A", "A")
