@@ -231,6 +231,7 @@ class Simulation:
             return False
         is_settled = all(
             n.raft.may_vote
+            and not n.applier.evaluation.effects  # The keyspace shows an open batch, which the log does not have yet.
             and n.applier.applied_seq == n.raft.index.last_seq == n.raft.commit_seq == n.raft.durable_seq
             for n in nodes
             if n is not None
