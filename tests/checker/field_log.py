@@ -13,7 +13,7 @@ from math import inf
 from typing import Any
 
 from kvnode import versions
-from tests.checker.field_model import ANY_PAYLOAD, PREFIX, Hash, Reference, State, after_effect, live
+from tests.checker.field_model import ANY_PAYLOAD, PREFIX, Hash, Reference, State, after_effect, expired_in, live
 from tests.checker.field_workload import MARKER, MARKER_TTL_MS, FieldCall
 from tests.simulation.model import effects_of
 
@@ -109,7 +109,10 @@ class FieldLog:
         if isinstance(call.reply, list):
             for reply, wanted in zip(call.reply, expected, strict=True):
                 if wanted is ANY_PAYLOAD and isinstance(reply, bytes):
-                    self._payloads[reply] = reference.dumped.pop(0)
+                    expired = expired_in(reply, now_ms)
+                    logged = {field for fields in before.values() for field in fields.items()}
+                    _require(expired.items() <= logged, "a dump has a deleted field", call, now_ms, before)
+                    self._payloads[reply] = expired | reference.dumped.pop(0)
                 else:
                     _require(reply == wanted, "a wrong reply", call, expected, now_ms, before)
         if call.watched and call.watched.invoked > self._lost_at:

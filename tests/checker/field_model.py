@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgpack
+
 PREFIX = b"fields:"
 Hash = dict[bytes | None, tuple[bytes, int]]
 """Maps a field to its value and its expiry time, which is 0 without a TTL. The field None holds the key's own time."""
@@ -21,6 +23,17 @@ def live(state: State, now_ms: float = 0) -> State:
         if kept.keys() - {None} and (None in kept) == (None in fields):
             found[key] = kept
     return found
+
+
+def expired_in(payload: bytes, now_ms: int) -> Hash:
+    """Return the fields of a DUMP payload whose time has passed. It ends with pairs of field and time, and their count.
+
+    A field expires only when its deletion is logged, so DUMP copies it until then, as COPY does."""
+    _, *items = msgpack.unpackb(payload[4:-4])
+    count = int(items.pop()) if len(items) % 2 else 0
+    pairs = list(zip(items[::2], items[1::2], strict=True))
+    values, times = dict(pairs[: len(pairs) - count]), pairs[len(pairs) - count :]
+    return {name: (values[name], int(time)) for name, time in times if int(time) <= now_ms}
 
 
 def after_effect(state: State, database: int, effect: Any) -> State:
