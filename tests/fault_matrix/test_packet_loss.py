@@ -104,10 +104,12 @@ def test_n09_lost_packets(make_cluster: MakeFaulty, namespace: Namespace) -> Non
         traffic.wait_for(100)
         namespace.drop_packets(LOST_PERCENT, list(cluster.peer_ports.values()))
         try:
-            rounds, began_s = size(1, 2, long=15), time.monotonic()
-            for _ in range(rounds):
+            rounds, dropped, began_s = 0, 0, time.monotonic()
+            # The number of packets in a round depends on chance and on how many writes share a batch.
+            while rounds < size(1, 2, long=15) or dropped <= size(20, 100, long=1000):
                 traffic.wait_for(ROUND_REPLIES, ROUND_S + BAD_LUCK_S)
+                rounds, dropped = rounds + 1, namespace.dropped_packets()
+                assert dropped > 0
             assert time.monotonic() - began_s < rounds * ROUND_S + BAD_LUCK_S
-            assert namespace.dropped_packets() > size(20, 100, long=1000)
         finally:
             namespace.heal()
