@@ -256,6 +256,7 @@ class Conversation:
     def _track_request(self, command: list[bytes]) -> None:
         is_silent = self._is_silent or self._skips
         self._skips = False
+        was_watching = self._multi.is_watching
         reply, runs = self._multi.take(command)
         self._follows_members |= any([word[:10].upper() for word in run] == [b"CLIENT", b"MEMBERS"] for run in runs)
         for run in runs:
@@ -274,10 +275,8 @@ class Conversation:
             case [b"QUIT", *_]:
                 self.is_over = True
         self.count += 1
-        modes = is_silent, self._reads_locally, self._reports_seq, self._multi.is_watching
+        modes = is_silent, self._reads_locally, self._reports_seq, was_watching
         self.asked.append(PendingRequest(self.count, command, reply, runs, *modes))
-        if command[0].upper() in (b"EXEC", b"DISCARD"):
-            self._multi.is_watching = False
 
     # Replies
 

@@ -34,7 +34,7 @@ class MultiState:
         except CommandError as error:
             self._has_error = True
             if name == "EXEC":
-                self._queue = None
+                self._queue, self.is_watching = None, False
             return CommandError(command.text) if isinstance(command, Refused) else error, []
         if self._queue is None:
             if name != "MULTI":
@@ -53,7 +53,7 @@ class MultiState:
         if name in ("MULTI", "WATCH"):
             return ANY_ERROR, []
         commands, self._queue = self._queue or [], None
+        self.is_watching = False
         if name == "EXEC":
             return (ANY_ERROR, []) if self._has_error else (None, commands)
-        self.is_watching = False
         return (OK, []) if name == "DISCARD" else (None, [command])

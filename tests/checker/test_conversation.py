@@ -243,6 +243,15 @@ def test_a_transaction_in_which_a_command_was_refused_does_nothing() -> None:
         conversation.received(aborted)
 
 
+@pytest.mark.parametrize("command", [b"EXEC", b"DISCARD"])
+def test_a_watch_outlasts_a_command_that_ends_no_transaction(command: bytes) -> None:
+    conversation = make_conversation()
+    conversation.sent(b"WATCH mine.0.a\r\n%b\r\nSET mine.0.a 1\r\nMULTI\r\nEXEC\r\nMULTI\r\nEXEC\r\n" % command)
+    conversation.received(b"+OK\r\n-ERR %b without MULTI\r\n+OK\r\n+OK\r\n*-1\r\n+OK\r\n" % command)
+    with pytest.raises(UnexpectedReply, match="'EXEC' -> None"):
+        conversation.received(b"*-1\r\n")
+
+
 @pytest.mark.parametrize("fault", PROTOCOL_ERRORS)
 def test_each_protocol_error_ends_the_conversation(fault: bytes) -> None:
     conversation = make_conversation()
