@@ -10,6 +10,7 @@ from kvnode.log_events import REPAIR_STARTED
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import Cluster, program
 from tests.support.cluster.restoring import kvnode, kvnode_output
+from tests.support.releases import release_environment
 
 
 class Grown(Cluster):
@@ -120,6 +121,42 @@ def test_unnamed_founder_on_its_first_disk_waits_for_the_members_in_its_settings
     cluster.start("B", "C")
     assert cluster.wait_for_exit("A") == 2
     cluster.wipe("A")
+    cluster.start("A")
+    cluster.wait_until_all_vote()
+    assert cluster.client("A").get("key") == b"new"
+
+
+@pytest.mark.parametrize("has_own_write", [False, True])
+def test_upgraded_founder_on_its_first_disk_stops_beside_members_of_0_4(make_cluster, tmp_path, has_own_write):
+    """The handshakes of release 0.4.0 do not show that the members have changed."""
+    cluster = make_cluster("A")
+    cluster.environments = dict.fromkeys("ABC", release_environment("0.4.0"))
+    started(cluster).client("A").set("key", "old")
+    old_disk = shutil.copytree(cluster.data("A"), tmp_path / "old")
+    cluster.let_grow()
+    for id in "BC":
+        cluster.add_member(id)
+    cluster.client("A").set("key", "new")
+    cluster.wait_until_equal()
+    cluster.kill("A", "B", "C")
+    cluster.wipe("A")
+    shutil.copytree(old_disk, cluster.data("A"), dirs_exist_ok=True)
+    del cluster.environments["A"]
+    if has_own_write:
+        cluster.start("A")
+        cluster.wait_for_leader()
+        assert cluster.client("A").set("key", "stray")
+        cluster.start("B", "C")
+    else:
+        cluster.start("B", "C")
+        cluster.wait_for_leader()
+        cluster.launch("A")
+    assert cluster.wait_for_exit("A") == 2
+    assert "is an old copy" in cluster.log_text("A")
+    assert ("stray" in kvnode_output("inspect-log", cluster.data("A"))) == has_own_write
+
+    cluster.wipe("A")
+    cluster.own_options["A"]["cluster"] = cluster.spec
     cluster.start("A")
     cluster.wait_until_all_vote()
     assert cluster.client("A").get("key") == b"new"
