@@ -38,6 +38,9 @@ STREAM_COMMANDS = (
     *("XGROUP DELCONSUMER ? g1 c1", "COPY ? copied REPLACE", "RENAME ? renamed", "COPY renamed ? REPLACE"),
 )
 LIST_COMMANDS = ("RPUSH ? x y x z x", "LREM ? 2 x", "LREM ? -2 x", "LREM ? 0 y", "LINSERT ? AFTER z w", "LSET ? -2 x")
+SEEDS = range(size(20, 300, long=5000))
+SEEDS_PER_CASE = 1000
+"""On a slow machine, a case with all seeds of the long form would exceed the runner's time limit."""
 
 
 def server_name(release):
@@ -60,12 +63,15 @@ def send(wire, commands):
         read(wire)
 
 
+@pytest.mark.parametrize("first_seed", SEEDS[::SEEDS_PER_CASE])
 @pytest.mark.parametrize("release", ["7.0", "7.4", "8.8", "valkey"])
-def test_the_standby_is_equal_after_each_sequence_and_after_each_new_copy(single, tmp_path, monkeypatch, release):
+def test_the_standby_is_equal_after_each_sequence_and_after_each_new_copy(
+    single, tmp_path, monkeypatch, release, first_seed
+):
     with redis_server(tmp_path, name=server_name(release)) as server, ExitStack() as stack:
         wire, export = stack.enter_context(single.connect("A")), Export(single, server, stack)
         has_field_ttls = export.theirs("COMMAND", "INFO", "HPEXPIREAT") != [None]
-        for seed in range(size(20, 300, long=5000)):
+        for seed in SEEDS[first_seed : first_seed + SEEDS_PER_CASE]:
             commands = sequence(seed, has_field_ttls=has_field_ttls)
             if release == "8.8":  # It cannot hold a group that claims to have read more than the stream ever had.
                 commands = [each for each in commands if b"ENTRIESREAD" not in map(bytes.upper, each)]
