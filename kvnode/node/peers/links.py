@@ -574,7 +574,7 @@ class Links:
         # Safety: reaching a node at the address that it has declared proves nothing. Without a cluster identity of its
         # own, this node relies on that of a member which it has reached at a configured address. If there is none,
         # only a non-voter accepts a trusted sender. A voter may have got its vote by founding a second cluster.
-        listed = [link.info.identity for link in self.dialed.values() if not self.contacts.is_visitor(link.peer)]
+        listed = self._listed_identities()
         may_join = is_trusted and not self.has_vote and not any(listed)
         if info.identity != self.compatibility.identity and info.identity not in listed and not may_join:
             self.unlisted = str(member)
@@ -582,6 +582,15 @@ class Links:
         self.unlisted = ""
         self.contacts.add_visitor(member, self._turn.now_ms)
         return "" if sender in self.contacts.peers else NOT_A_MEMBER
+
+    def _listed_identities(self) -> list[str]:
+        """Return the identities of the processes that this node has reached at a configured address.
+
+        One that had none at the handshake announces it later, on the links that it has dialed."""
+        reached = [link for link in self.dialed.values() if not self.contacts.is_visitor(link.peer)]
+        runs = {(link.peer, link.info.run_id) for link in reached if link.info.run_id}
+        returning = [link for link in self.accepted.values() if (link.peer, link.info.run_id) in runs]
+        return [link.info.identity for link in reached + returning]
 
     def _is_trusted(self, uris: tuple[str, ...] | None) -> bool:
         """Safety: anyone can compute the id of a cluster whose name was not generated, or read it on a plain link."""

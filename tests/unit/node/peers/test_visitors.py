@@ -74,6 +74,21 @@ def test_empty_node_trusts_only_the_identity_of_a_configured_member():
     assert answer_to(cluster, "D", at="C") == "welcome"
 
 
+def test_learner_finds_the_leader_through_a_member_that_was_empty_at_their_handshake():
+    cluster = led_by("A")
+    cluster.elect("B")
+    assert cluster.ask_to_add("D") == b"OK"
+    cluster.partition("A")
+    restart(cluster, "A", wiped=True, knows="ABCD", join=cluster.cluster_id)
+    cluster.start_joiner("D", knows="A")
+    cluster.reconnect("A-D")
+    assert "A" in cluster["D"].raft.links
+    answer_to(cluster, "A", at="D", identity=OTHER_IDENTITY)  # Another process with the id of A vouches for nobody.
+    assert "lists no running member" in answer_to(cluster, "E", at="D", identity=OTHER_IDENTITY)
+    cluster.heal()
+    cluster.run_until(lambda: cluster["D"].raft.may_vote, 10_000)
+
+
 def test_malformed_visitor_is_refused():
     cluster = led_by("A")
     for address in (None, 1, b"D=h:1", ["D=h:1"], "", "D", "D=h", "E=h:1", "D=h:1,E=h:2", "D=[::1%é]:1", "D=h\n:1"):
