@@ -61,6 +61,20 @@ class Grown(Cluster):
         self.stop("A")
 
 
+def grow_and_put_back_first_disk(cluster, old_disk):
+    """Grow from A to three members, kill them all, and give A the files that it had when it was alone."""
+    started(cluster).client("A").set("key", "old")
+    shutil.copytree(cluster.data("A"), old_disk)
+    cluster.let_grow()
+    for id in "BC":
+        cluster.add_member(id)
+    cluster.client("A").set("key", "new")
+    cluster.wait_until_equal()
+    cluster.kill("A", "B", "C")
+    cluster.wipe("A")
+    shutil.copytree(old_disk, cluster.data("A"), dirs_exist_ok=True)
+
+
 def test_founder_with_its_first_files_rejoins_or_stops(tmp_path, clusters):
     clusters.append(cluster := Grown(tmp_path))
     cluster.grow()
@@ -101,17 +115,8 @@ def test_founder_with_its_first_settings_repairs_a_corrupt_identity_and_log(tmp_
 
 
 def test_unnamed_founder_on_its_first_disk_waits_for_the_members_in_its_settings(make_cluster, tmp_path):
-    cluster = started(make_cluster("A"))
-    cluster.client("A").set("key", "old")
-    old_disk = shutil.copytree(cluster.data("A"), tmp_path / "old")
-    cluster.let_grow()
-    for id in "BC":
-        cluster.add_member(id)
-    cluster.client("A").set("key", "new")
-    cluster.wait_until_equal()
-    cluster.kill("A", "B", "C")
-    cluster.wipe("A")
-    shutil.copytree(old_disk, cluster.data("A"), dirs_exist_ok=True)
+    cluster = make_cluster("A")
+    grow_and_put_back_first_disk(cluster, tmp_path / "old")
     cluster.own_options["A"]["cluster"] = cluster.spec
     cluster.start("A", request_timeout_ms=5000)  # A request outlasts the time for which A listens.
     for request in "GET key", "SET key stray":
@@ -131,16 +136,7 @@ def test_upgraded_founder_on_its_first_disk_stops_beside_members_of_0_4(make_clu
     """The handshakes of release 0.4.0 do not show that the members have changed."""
     cluster = make_cluster("A")
     cluster.environments = dict.fromkeys("ABC", release_environment("0.4.0"))
-    started(cluster).client("A").set("key", "old")
-    old_disk = shutil.copytree(cluster.data("A"), tmp_path / "old")
-    cluster.let_grow()
-    for id in "BC":
-        cluster.add_member(id)
-    cluster.client("A").set("key", "new")
-    cluster.wait_until_equal()
-    cluster.kill("A", "B", "C")
-    cluster.wipe("A")
-    shutil.copytree(old_disk, cluster.data("A"), dirs_exist_ok=True)
+    grow_and_put_back_first_disk(cluster, tmp_path / "old")
     del cluster.environments["A"]
     if has_own_write:
         cluster.start("A")
