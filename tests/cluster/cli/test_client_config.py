@@ -3,18 +3,46 @@
 from __future__ import annotations
 
 import os
+import re
+import signal
+import subprocess
+import sys
 from contextlib import closing
 from unittest.mock import patch
 
 import pytest
 from click.testing import CliRunner
+from redis.sentinel import Sentinel
 
 from kvnode.cli import main
 from kvnode.cli.cluster.client_config import LIBRARIES
 from kvnode.cli.common import warn
+from tests.programs.generated import lead_with
 from tests.programs.secured import SecuredCluster
 from tests.support.cluster.fixtures import started
-from tests.support.cluster.harness import Cluster, free_ports
+from tests.support.cluster.harness import HANG_S, Cluster, free_ports
+
+SEARCH_IN_THREADS = """
+from concurrent.futures import ThreadPoolExecutor
+
+sentinel = Sentinel(NODES, sentinel_kwargs=SENTINEL_OPTIONS)
+list(ThreadPoolExecutor(2).map(sentinel.discover_master, ["mymaster"] * 2))
+"""
+SEARCH_IN_TASKS = """
+import asyncio
+
+async def search():
+    await asyncio.gather(*(sentinel.discover_master("mymaster") for _ in range(2)))
+
+asyncio.run(search())
+"""
+PRINT_PORTS = 'print(*(each.connection_pool.connection_kwargs["port"] for each in sentinel.sentinels))'
+
+
+@pytest.fixture(autouse=True)
+def restored_discovery(monkeypatch):
+    """Loading a generated file replaces this method."""
+    monkeypatch.setattr(Sentinel, "discover_master", Sentinel.discover_master)
 
 
 def run(cluster, *arguments, library="redis-py", **variables):
@@ -41,6 +69,20 @@ def test_it_has_the_cluster_s_settings_and_members_even_without_a_quorum(tmp_pat
         for id in "BC":
             cluster.kill(id)
             assert run(cluster, "--db", 3).output == result.stdout
+
+
+def test_concurrent_searches_for_the_leader_keep_all_nodes(tmp_path):
+    with closing(Cluster(tmp_path)) as cluster:
+        lead_with(started(cluster), "B")
+        files = {each: run(cluster, library=each).stdout for each in ("redis-py", "django", "celery", "rq")}
+        programs = [file + SEARCH_IN_THREADS for file in files.values()]
+        programs += [
+            re.sub(r"from redis(?=\.(retry|sentinel))", "from redis.asyncio", files["redis-py"]) + SEARCH_IN_TASKS
+        ]
+        cluster.send_signal("A", signal.SIGSTOP)  # Both searches wait for the first node, so they overlap.
+        for text in programs:
+            ports = subprocess.check_output([sys.executable, "-c", text + PRINT_PORTS], timeout=HANG_S).split()
+            assert [*map(int, ports)] == [cluster.address(id)[1] for id in "BAC"]
 
 
 def test_a_single_node_with_a_wildcard_address_and_only_a_password(tmp_path):
