@@ -1,6 +1,7 @@
 """Keeps the folders that `kvnode init` wrote in step with the members: each has a folder, and no other node has.
 
-A folder is written once. Its member list goes out of date, because a node finds the current members in its log.
+A folder's member list may go out of date, because a node finds the current members in its log. The list is rewritten
+only if it names no other member, as that of a sole founder does.
 """
 
 from __future__ import annotations
@@ -109,7 +110,8 @@ class Folders:
             return
         gone = [config.me for config in former]
         gone += [each for one in own for each in one.members if each.id in roster.removed]
-        changed = self._set_nodes([member for member in members_of(roster) if member.id != abandoned], gone)
+        members = [member for member in members_of(roster) if member.id != abandoned]
+        changed = self._set_nodes(members, gone)
         if identity := roster.cluster_identity:
             pin = partial(editing.with_identity, identity=identity)
             advice = f"if this is the right cluster, set {IDENTITY_VARIABLE}={identity}"
@@ -119,7 +121,11 @@ class Folders:
             changed += self._edit_script(resume, f"if {config.id} returns, uncomment its line")
         for config in former:
             changed += self._stop_pushing(config.id, editing.SUSPENDED if config.id in roster.voters else "# ")
-        self._report(changed)
+        listing = [config.id for config in own if self._list_members(config, members)]
+        self._report(changed + [self._folder(id).config for id in listing])
+        if listing and not all(is_loopback(member.host) for member in members):
+            how = self._push_command(members, listing) or "# Copy the file to its machine in your own way."
+            self.say(f"The kvnode.toml of {', '.join(listing)} has a new member list for the next start:\n  {how}")
         self._retire(former, own)
 
     def _rotation_steps(self, own: Sequence[Config], removed: str) -> str:
@@ -231,10 +237,22 @@ class Folders:
         changed = self._stop_pushing(new.id) if earlier.me.host != new.host else []
         if earlier.me != new:
             changed += self._set_nodes([config.me for config in others], [earlier.me])
-        return changed + self._edit(
-            self._folder(new.id).config,
-            lambda text: editing.with_settings(editing.with_members(text, wanted), settings),
-            f'set cluster = "{",".join(map(member_text, wanted))}"',
+        return changed + self._write_members(new.id, wanted, settings)
+
+    def _list_members(self, config: Config, members: Sequence[Member]) -> list[Path]:
+        """Write the members into a file that names none but its own. Without `join`, that would change the cluster id.
+
+        Safety: a founder on a copy of its first data directory then waits for them, instead of serving alone."""
+        if not config.join or {peer.id for peer in config.peers} & {member.id for member in members}:
+            return []
+        wanted = [config.me if member.id == config.id else member for member in members]
+        return self._write_members(config.id, wanted, _same_memory_limit(config, config.me, wanted))
+
+    def _write_members(self, id: str, members: Sequence[Member], settings: dict[str, str]) -> list[Path]:
+        return self._edit(
+            self._folder(id).config,
+            lambda text: editing.with_settings(editing.with_members(text, members), settings),
+            f'set cluster = "{",".join(map(member_text, members))}"',
         )
 
     def _set_nodes(self, members: Sequence[Member], gone: Sequence[Member]) -> list[Path]:
@@ -339,9 +357,9 @@ def _own_settings(others: Sequence[Config], new: Member, data: str) -> dict[str,
 
 
 def _same_memory_limit(model: Config, new: Member, members: Sequence[Member]) -> dict[str, str]:
-    """Return the setting that gives the new node the memory limit of `model`, if it needs one.
+    """Return the setting that gives `new` the memory limit of `model` when it lists `members`, if it needs one.
 
-    `auto` divides this machine among the members in a node's own list, which only the new folder has in full."""
+    `auto` divides this machine among the members in a node's own list, and the lists differ."""
     is_local = is_loopback(model.me.peer_host) and is_loopback(new.peer_host)
     if is_local and model.maxmemory == auto_maxmemory(model.members, model.id) != auto_maxmemory(members, new.id):
         return {"maxmemory": f"{model.maxmemory // MIB}MiB"}

@@ -22,7 +22,7 @@ class Grown(Cluster):
     def command(self, id, **options):
         return [*program("kvnode"), "start", "--config", str(self.out / f"node-{id}/kvnode.toml")]
 
-    def grow(self):
+    def grow(self, *, keeps_settings=False):
         kvnode_output(
             "init", "--sentinel-port-offset=0", "--cluster", self.spec, "--out", self.out, "--data", self.directory
         )
@@ -47,7 +47,8 @@ class Grown(Cluster):
             assert kvnode("member", "add", self.reserve(id), *where).returncode == 0
         self.admin("B").set("key", "new")
         self.stop("A")
-        config.write_text(first_settings)
+        if not keeps_settings:
+            config.write_text(first_settings)
 
     def admin(self, id):
         return self.client(id, **self.credentials)
@@ -99,6 +100,24 @@ def test_founder_with_its_first_files_rejoins_or_stops(tmp_path, clusters):
     assert cluster.wait_for_exit("A") == 2
     assert "belongs to an earlier cluster" in cluster.output("A").read_text()
     assert "stray" in kvnode_output("inspect-log", cluster.data("A"))
+    cluster.check_rejoins_empty()
+
+
+def test_founder_on_its_first_disk_waits_for_the_members_that_the_tool_has_listed(tmp_path, clusters):
+    clusters.append(cluster := Grown(tmp_path))
+    cluster.grow(keeps_settings=True)
+    cluster.start("A")
+    cluster.wait_until_all_vote()
+    cluster.kill("A", "B", "C")
+    cluster.wipe("A")
+    shutil.copytree(cluster.old_disk, cluster.data("A"), dirs_exist_ok=True)
+    cluster.start("A")
+    cluster.wait_for_log("A", "may be an old copy")
+    with pytest.raises(redis.ConnectionError, match="closed by server"):  # `init` sets close_when_unavailable.
+        cluster.admin("A").set("key", "stray")
+    cluster.start("B", "C")
+    assert cluster.wait_for_exit("A") == 2
+    assert "stray" not in kvnode_output("inspect-log", cluster.data("A"))
     cluster.check_rejoins_empty()
 
 

@@ -147,11 +147,11 @@ def test_each_form_of_the_member_list_is_edited(text):
 def test_a_config_file_keeps_its_comments_and_line_endings(folders, tmp_path, newline):
     file = tmp_path / "node-A/kvnode.toml"
     file.write_text(file.read_text() + "  log_level='info'  # Büro\n", newline=newline)
-    before = file.read_bytes().splitlines(keepends=True)
+    expected = file.read_bytes().replace(b"B=b.test", b"D=d.test").splitlines(keepends=True)
     folders.prepare(BEFORE, D, [A, D], "B", needing_join=["A"])
     folders.update(AFTER)
     after = file.read_bytes().splitlines(keepends=True)
-    assert (after[0].split()[0], after[1:]) == (b"join", before)
+    assert (after[0].split()[0], after[1:]) == (b"join", expected)
     for each in file, tmp_path / "node-D/kvnode.toml":
         assert each.read_bytes() == each.read_text().replace("\n", newline).encode()
 
@@ -211,3 +211,25 @@ def test_a_new_member_on_loopback_gets_the_memory_limit_of_the_others(tmp_path):
     folders = Folders(tmp_path, REPORTER, print, (), 9)
     folders.prepare(replace(BEFORE, member_list=f"{a},{b}"), d, [a, b, d], "")
     assert config(folders, "D").maxmemory == config(folders, "A").maxmemory > 0
+
+
+@pytest.mark.parametrize("hosts", [("a.test", "d.test"), ("127.0.0.1", "127.0.0.1")])
+def test_a_sole_founder_lists_a_new_member_only_while_it_is_one(tmp_path, capsys, hosts):
+    a, d = parse_members("A={}:3000,D={}:3002".format(*hosts))
+    write_folders(tmp_path, configure(str(a), str(tmp_path), "", "shop", ""), [], 9, 9)
+    folders = Folders(tmp_path, REPORTER, print, (), 9)
+    alone, limit = Roster(str(a), ("A",), "", (), 0, True, cluster_id(["A"], "shop")), config(folders, "A").maxmemory
+    grown = replace(alone, member_list=f"{a},{d}", learner="D", seq=5)
+    folders.update(grown)
+    assert config(folders, "A").members == (a,)  # Without `join`, the list decides the cluster id.
+    folders.prepare(alone, d, [a, d], "", ["A"])
+    assert config(folders, "A").members == (a,)  # It would wait for a node that may never be added.
+    capsys.readouterr()
+    folders.update(grown)
+    assert (config(folders, "A").members, config(folders, "A").maxmemory) == ((a, d), limit)
+    assert ("sh push.sh A" in capsys.readouterr().out) == (a.host == "a.test")
+    written = contents(folders)
+    folders.update(grown)
+    assert (contents(folders), capsys.readouterr().out) == (written, "")
+    folders.update(replace(alone, removed=("D",), seq=6))
+    assert config(folders, "A").members == (a,)
