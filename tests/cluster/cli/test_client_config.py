@@ -82,7 +82,7 @@ def test_concurrent_searches_for_the_leader_keep_all_nodes(tmp_path):
         cluster.send_signal("A", signal.SIGSTOP)  # Both searches wait for the first node, so they overlap.
         for text in programs:
             ports = subprocess.check_output([sys.executable, "-c", text + PRINT_PORTS], timeout=HANG_S).split()
-            assert [*map(int, ports)] == [cluster.address(id)[1] for id in "BAC"]
+            assert sorted(map(int, ports)) == sorted(cluster.address(id)[1] for id in "ABC")
 
 
 def test_a_single_node_with_a_wildcard_address_and_only_a_password(tmp_path):

@@ -18,6 +18,8 @@ NODE_ERRORS = (LOADING, NO_LEADER, UNKNOWN, "MISCONF Errors writing to the log: 
 INCREMENT = "return redis.call('INCR', 'n')"
 RETURNS_ERROR = "redis.call('INCR', 'n') return redis.error_reply(ARGV[1])"
 RAISES_ERROR = "redis.call('INCR', 'n') error({err = ARGV[1]})"
+EXCEEDS_MEMORY = "redis.call('INCR', 'n') local s = string.rep('x', 4e6) return s" + " .. s" * 100
+"""One allocation exceeds the limit. A script that fills the memory first can outlast the client's timeout."""
 
 
 @pytest.fixture(scope="module")
@@ -130,7 +132,7 @@ def test_rejected_scripts_raise_the_error_of_the_node(client):
     for command, text in (
         (["EVAL"], "wrong number of arguments"),
         (["EVALSHA", "0" * 40, 0], "^NOSCRIPT"),
-        (["EVAL", "redis.call('INCR', 'n') local s = 'x' while true do s = s .. s end", 0], "script"),
+        (["EVAL", EXCEEDS_MEMORY, 0], "bytes of memory"),
     ):
         with pytest.raises(CommandError, match=text):
             client.command(*command)
