@@ -62,6 +62,11 @@ class Grown(Cluster):
         self.stop("A")
 
 
+def put_back(cluster, old_disk):
+    cluster.wipe("A")
+    shutil.copytree(old_disk, cluster.data("A"), dirs_exist_ok=True)
+
+
 def grow_and_put_back_first_disk(cluster, old_disk):
     """Grow from A to three members, kill them all, and give A the files that it had when it was alone."""
     started(cluster).client("A").set("key", "old")
@@ -72,8 +77,7 @@ def grow_and_put_back_first_disk(cluster, old_disk):
     cluster.client("A").set("key", "new")
     cluster.wait_until_equal()
     cluster.kill("A", "B", "C")
-    cluster.wipe("A")
-    shutil.copytree(old_disk, cluster.data("A"), dirs_exist_ok=True)
+    put_back(cluster, old_disk)
 
 
 def test_founder_with_its_first_files_rejoins_or_stops(tmp_path, clusters):
@@ -81,8 +85,7 @@ def test_founder_with_its_first_files_rejoins_or_stops(tmp_path, clusters):
     cluster.grow()
     cluster.check_rejoins_empty()
 
-    cluster.wipe("A")
-    shutil.copytree(cluster.old_disk, cluster.data("A"), dirs_exist_ok=True)
+    put_back(cluster, cluster.old_disk)
     cluster.launch("A")
     assert cluster.wait_for_exit("A") == 2
     assert "is an old copy" in cluster.output("A").read_text()
@@ -109,8 +112,7 @@ def test_founder_on_its_first_disk_waits_for_the_members_that_the_tool_has_liste
     cluster.start("A")
     cluster.wait_until_all_vote()
     cluster.kill("A", "B", "C")
-    cluster.wipe("A")
-    shutil.copytree(cluster.old_disk, cluster.data("A"), dirs_exist_ok=True)
+    put_back(cluster, cluster.old_disk)
     cluster.start("A")
     cluster.wait_for_log("A", "may be an old copy")
     with pytest.raises(redis.ConnectionError, match="closed by server"):  # `init` sets close_when_unavailable.
