@@ -72,6 +72,8 @@ class Difference:
 
     member: str
     seq: int
+    base_seq: int
+    """The base of the leader's log when the investigation began."""
     seen_ms: float
     asked_ms: float = 0.0
     nonce: int = 0
@@ -151,11 +153,12 @@ class DivergenceDetector:
 
     def on_difference(self, member: str, seq: int) -> None:
         """Handle a new or repeated report that the log of `member` differs from the leader's at `seq`."""
-        if self.raft.leading is None or member not in self.raft.peers:
+        base_seq = self.raft.index.base_seq
+        if self.raft.leading is None or member not in self.raft.peers or seq < base_seq:
             return
         known = self._differences.get(member)
         if known is None:
-            self._differences[member] = difference = Difference(member, seq, self._turn.now_ms)
+            self._differences[member] = difference = Difference(member, seq, base_seq, self._turn.now_ms)
             self._ask(difference)
         else:
             known.seen_ms = self._turn.now_ms
@@ -174,7 +177,18 @@ class DivergenceDetector:
                     peer, CompareQuestion(self._nonce, self.raft.term, [*difference.seqs, difference.end_seq])
                 )
 
+    def _drop_after_compaction(self) -> None:
+        """Drop the investigations during which this leader has compacted its log.
+
+        Safety: The leader now lacks checksums that it has asked about, so equal records would seem to differ. If the
+        mismatch is still in the log, it is reported again. Otherwise the member is behind, and fetches a checkpoint.
+        """
+        for difference in list(self._differences.values()):
+            if difference.base_seq != self.raft.index.base_seq:
+                del self._differences[difference.member]
+
     def _on_answer(self, peer: str, answer: CompareAnswer) -> None:
+        self._drop_after_compaction()
         difference = next((each for each in self._differences.values() if each.nonce == answer.nonce), None)
         if difference is None or len(answer.checksums) != len(difference.seqs) + 1:
             return  # stale answer
@@ -288,6 +302,7 @@ class DivergenceDetector:
 
     def sweep(self) -> None:
         heartbeat_ms, now_ms = self.raft.options.heartbeat_ms, self._turn.now_ms
+        self._drop_after_compaction()
         if self.raft.leading is not None:
             for progress in self.raft.leading.progress.values():
                 if progress.diverged_seq:

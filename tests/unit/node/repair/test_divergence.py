@@ -394,9 +394,9 @@ def test_leader_requests_a_resync_only_after_committing_in_its_term() -> None:
     assert agree(cluster, "A", "B", "C")
 
 
-def comparing_with_c() -> tuple[Cluster, DivergenceDetector]:
+def comparing_with_c(**settings: Any) -> tuple[Cluster, DivergenceDetector]:
     """Return a cluster in which A has sent a compare request to C, whose replies are delayed."""
-    cluster = cluster_of(20)
+    cluster = cluster_of(20, **settings)
     forge(cluster, "C", 7)
     cluster.start("A", "B", "C")
     cluster.hold("C>A")
@@ -888,3 +888,50 @@ def test_leader_resyncs_if_a_quorum_agrees_with_a_member_that_has_compacted_the_
     cluster.run(100)
     assert errors(cluster.hosts["A"])[-1]["verdict"].startswith("leader A has diverged from the quorum (B, C)")
     assert has_resynced(cluster, "A")
+
+
+@pytest.mark.parametrize("delay_ms", [0, 600], ids=["first question", "repeated question"])
+def test_leader_that_compacts_during_a_comparison_keeps_its_log(delay_ms: int) -> None:
+    """B and C agree on the early records. The leader has only compacted them, which is no divergence."""
+    cluster, _ = comparing_with_c(retain_bytes=0)
+    cluster.hosts["B"].reader_is_stopped = True  # B builds no checkpoint, and so keeps its log.
+    client = cluster.client("A")
+    while cluster["A"].raft.index.base_seq < 20:
+        client.ask("INCR n")
+        client.ask("BGSAVE")
+        cluster.run(20)
+    cluster.run(delay_ms)
+    cluster.release("C>A")
+    cluster.run(100)
+    assert not has_resynced(cluster, "A")
+    cluster.hosts["B"].reader_is_stopped = False
+    cluster.run(3000)
+    assert cluster.leaders == ["A"]
+    assert client.ask("SET k last") == b"OK"
+    cluster.run(100)
+    assert (cluster.local("C", "k"), cluster["C"].raft.may_vote) == (b"last", True)
+
+
+def test_comparison_starts_again_if_the_mismatch_outlasts_a_compaction() -> None:
+    cluster = led_by("A", retain_bytes=0, segment_bytes=4096)
+    client = cluster.client("A")
+    cluster.hosts["C"].reader_is_stopped = True  # C builds no checkpoint, and so keeps its log.
+    for request in *[f"SET k {'x' * 2000}"] * 5, "BGSAVE", "SET k last":
+        client.ask(request)
+        cluster.run(100)
+    cluster.crash("C")
+    forge(cluster, "C", seq := cluster["A"].raft.commit_seq)
+    cluster.start("C")
+    while not cluster["A"].repair.divergence_detector._differences:
+        assert cluster._step()
+    cluster.hold("C>A")
+    index = cluster["A"].raft.index
+    assert index.base_seq == 0
+    client.ask("BGSAVE")
+    cluster.run_until(lambda: index.base_seq > 0)
+    assert index.base_seq < seq
+    cluster.hosts["C"].reader_is_stopped = False
+    cluster.release("C>A")
+    cluster.run(3000)
+    assert [has_resynced(cluster, member) for member in "ABC"] == [False, False, True]
+    assert (cluster.local("C", "k"), cluster["C"].raft.may_vote) == (b"last", True)
