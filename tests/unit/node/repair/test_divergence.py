@@ -890,16 +890,36 @@ def test_leader_resyncs_if_a_quorum_agrees_with_a_member_that_has_compacted_the_
     assert has_resynced(cluster, "A")
 
 
-@pytest.mark.parametrize("delay_ms", [0, 600], ids=["first question", "repeated question"])
-def test_leader_that_compacts_during_a_comparison_keeps_its_log(delay_ms: int) -> None:
-    """B and C agree on the early records. The leader has only compacted them, which is no divergence."""
-    cluster, _ = comparing_with_c(retain_bytes=0)
+def compacted_while_comparing_with_c() -> tuple[Cluster, DivergenceDetector]:
+    """Return a cluster in which A has compacted the records that it has asked about. B and C still have them."""
+    cluster, detector = comparing_with_c(retain_bytes=0)
     cluster.hosts["B"].reader_is_stopped = True  # B builds no checkpoint, and so keeps its log.
     client = cluster.client("A")
     while cluster["A"].raft.index.base_seq < 20:
         client.ask("INCR n")
         client.ask("BGSAVE")
         cluster.run(20)
+    return cluster, detector
+
+
+def test_mismatch_in_the_compacted_part_of_the_log_starts_no_comparison() -> None:
+    cluster, detector = compacted_while_comparing_with_c()
+    cluster.run(200)
+    assert not detector._differences
+    cluster.hold("A>B")
+    base_seq = cluster["A"].raft.index.base_seq
+    detector.on_difference("C", base_seq - 1)
+    cluster.run(100)
+    assert not cluster.messages("A>B", CompareQuestion)
+    detector.on_difference("C", base_seq)
+    cluster.run(100)
+    assert len(cluster.messages("A>B", CompareQuestion)) == 1
+
+
+@pytest.mark.parametrize("delay_ms", [0, 600], ids=["first question", "repeated question"])
+def test_leader_that_compacts_during_a_comparison_keeps_its_log(delay_ms: int) -> None:
+    """B and C agree on the early records. The leader has only compacted them, which is no divergence."""
+    cluster, _ = compacted_while_comparing_with_c()
     cluster.run(delay_ms)
     cluster.release("C>A")
     cluster.run(100)
@@ -907,7 +927,7 @@ def test_leader_that_compacts_during_a_comparison_keeps_its_log(delay_ms: int) -
     cluster.hosts["B"].reader_is_stopped = False
     cluster.run(3000)
     assert cluster.leaders == ["A"]
-    assert client.ask("SET k last") == b"OK"
+    assert cluster.client("A").ask("SET k last") == b"OK"
     cluster.run(100)
     assert (cluster.local("C", "k"), cluster["C"].raft.may_vote) == (b"last", True)
 
