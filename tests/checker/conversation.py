@@ -169,6 +169,8 @@ class Conversation:
         self._is_multi_aborted = self._has_just_blocked = self._is_unpredictable = False
         self._follows_members = False
         self._is_silent = self._skips = self._reads_locally = self._reports_seq = False
+        self._node_reports_seq = False
+        """The mode after the last request that the node has run. A refused RESET, for example, does not change it."""
 
     def __repr__(self) -> str:
         return f"Conversation {self._prefix!r} asked={len(self.asked)} over={self.is_over}"
@@ -307,9 +309,14 @@ class Conversation:
 
     def _check_reply(self, reply: Any) -> None:
         while self.asked and self.asked[0].is_silent:
+            self._node_reports_seq |= self.asked[0].reports_seq
             self._abandon_keys(self.asked.popleft())
+        match reply:
+            case [int(seq), refusal] if self._node_reports_seq and _is_refusal(refusal):
+                self._on_seq(seq)
+                reply = refusal
         if not self.asked:
-            if isinstance(reply, hiredis.ReplyError) and str(reply).startswith(NOT_APPLIED):
+            if _is_refusal(reply):
                 return  # too many clients, or shutting down
             raise UnexpectedReply(f"unsolicited reply {reply!r:.200}")
         asked = self.asked.popleft()
@@ -322,9 +329,10 @@ class Conversation:
         error = str(reply) if isinstance(reply, hiredis.ReplyError) else ""
         if asked.reply is OK:
             self._is_multi_aborted = False
-        if error.startswith(NOT_APPLIED):
+        if _is_refusal(reply):
             self._is_multi_aborted |= asked.reply is QUEUED
             return
+        self._node_reports_seq = asked.reports_seq
         if self._is_multi_aborted and error == ABORTED:
             return
         if error.startswith("UNKNOWN "):
@@ -390,6 +398,10 @@ class Conversation:
         if others or (asked.reads_locally and row.kind is Kind.READ and not asked.is_exec):
             return ANYTHING if is_error else ANY_VALUE_OR_WRONG_TYPE
         return ANY_VALUE if (row.name in RANDOM or row.whole) and not is_error else reply
+
+
+def _is_refusal(reply: Any) -> bool:
+    return isinstance(reply, hiredis.ReplyError) and str(reply).startswith(NOT_APPLIED)
 
 
 def _blocks(command: list[bytes]) -> bool:

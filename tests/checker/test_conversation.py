@@ -243,6 +243,21 @@ def test_a_transaction_in_which_a_command_was_refused_does_nothing() -> None:
         conversation.received(aborted)
 
 
+@pytest.mark.parametrize("command", [b"RESET", b"CLIENT REPLYSEQ OFF"])
+def test_replies_keep_their_seq_only_if_the_command_that_ends_it_was_refused(command: bytes) -> None:
+    """A node that installs a checkpoint refuses the rest of a pipeline."""
+    requests = b"CLIENT REPLYSEQ ON\r\n%b\r\nGET\r\n" % command
+    accepted, refusal = b"*2\r\n:7\r\n+OK\r\n", b"*2\r\n:7\r\n-LOADING x\r\n"
+    conversation = make_conversation()
+    conversation.sent(requests)
+    conversation.received(accepted + refusal + refusal)
+    assert not conversation.due()
+    conversation = make_conversation()
+    conversation.sent(requests)
+    with pytest.raises(UnexpectedReply, match="wrong number of arguments"):
+        conversation.received(accepted + b"+OK\r\n" + refusal)
+
+
 @pytest.mark.parametrize("command", [b"EXEC", b"DISCARD"])
 def test_a_watch_outlasts_a_command_that_ends_no_transaction(command: bytes) -> None:
     conversation = make_conversation()
